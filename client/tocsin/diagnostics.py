@@ -34,7 +34,7 @@ class Stall:
 
 @dataclass(frozen=True, kw_only=True)
 class StallGroup:
-    """Jobs that are stalled by the same cause.
+    """Jobs that are blocked by the same cause.
 
     Attributes:
         stall: The cause, with the runs of all the jobs.

@@ -21,7 +21,7 @@ def fence() -> None:
     """Guard external resources that cannot check fencing tokens themselves.
 
     A fence narrows the window in which a stale attempt can write, but cannot close it: the caller
-    may stall between the check and its write. If the resource can reject a lower token as part of
+    may freeze between the check and its write. If the resource can reject a lower token as part of
     the write, use that instead.
 
     \b

@@ -20,7 +20,7 @@ from tocsin.cli.doctor._survey import survey_cluster, survey_host
 @pass_settings
 @click.pass_context
 def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None) -> None:
-    """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and stalls.
+    """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and blocked jobs.
 
     Every member is asked directly, so this also works without a leader. On a secured cluster it
     needs the monitor role. Passed checks are summarized; -o wide lists them with their figures.
