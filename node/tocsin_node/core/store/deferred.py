@@ -2,35 +2,45 @@
 
 from __future__ import annotations
 
-from heapq import heappop, heappush
+from bisect import bisect_left, bisect_right, insort
+from operator import itemgetter
+
+CHUNK_MAX = 2_000  # times in one list, so that an insertion moves little memory
+
+_last = itemgetter(-1)
 
 
 class Deferred:
-    """Derived from the runs. No entry marks a run as due, so the count depends on the time."""
+    """The due times of those runs, as a sorted list in chunks.
 
-    __slots__ = ("_counts", "_times", "_total")
+    No log entry marks a run as due, so the count depends on the time. Counting changes nothing,
+    because readers count with their node's clock, and rules with the time of their entry.
+    """
+
+    __slots__ = ("_chunks",)
 
     def __init__(self) -> None:
-        self._counts: dict[int, int] = {}  # by due time; 0 after cancellations
-        self._times: list[int] = []  # heap of the keys of `_counts`
-        self._total = 0
+        self._chunks: list[list[int]] = []  # none is empty
 
     def add(self, due_ms: int) -> None:
-        if due_ms not in self._counts:
-            heappush(self._times, due_ms)
-        self._counts[due_ms] = self._counts.get(due_ms, 0) + 1
-        self._total += 1
+        chunks = self._chunks
+        if not chunks:
+            chunks.append([due_ms])
+            return
+        at = bisect_left(chunks, due_ms, hi=len(chunks) - 1, key=_last)
+        insort(chunk := chunks[at], due_ms)
+        if len(chunk) > CHUNK_MAX:
+            chunks[at : at + 1] = chunk[: CHUNK_MAX // 2], chunk[CHUNK_MAX // 2 :]
 
     def remove(self, due_ms: int) -> None:
-        if self._counts.get(due_ms):  # otherwise `count` has dropped it
-            self._counts[due_ms] -= 1
-            self._total -= 1
-        if len(self._times) > 2 * self._total:
-            self._counts = {time_ms: count for time_ms, count in self._counts.items() if count}
-            self._times = sorted(self._counts)
+        """Removes a time that was added."""
+        at = bisect_left(self._chunks, due_ms, key=_last)
+        chunk = self._chunks[at]
+        del chunk[bisect_left(chunk, due_ms)]
+        if not chunk:
+            del self._chunks[at]
 
     def count(self, now_ms: int) -> int:
-        """How many are due after the state's time, which must never go back."""
-        while self._times and self._times[0] <= now_ms:
-            self._total -= self._counts.pop(heappop(self._times))
-        return self._total
+        """How many are due after an instant."""
+        later = self._chunks[bisect_right(self._chunks, now_ms, key=_last) :]
+        return sum(map(len, later)) - bisect_right(later[0], now_ms) if later else 0
