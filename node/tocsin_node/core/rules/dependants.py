@@ -1,15 +1,24 @@
 """Dependants: jobs that run after runs of other jobs have ended.
 
-Owns which definitions may name which jobs, and the runs that the end of a run makes, in the same
-entry: so a dependant's run is neither lost nor made twice when a leader dies in between. Its name
-follows from the run before it.
+A dependant's run is created in the entry that ends its upstream run, so a leader change can neither
+lose nor repeat it. Its name is derived from the upstream run.
 """
 
 from __future__ import annotations
 
 import hashlib
 
-from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, new_run
+from tocsin_node.core.model import (
+    After,
+    Cause,
+    Condition,
+    Job,
+    JobSpec,
+    Origin,
+    Run,
+    RunState,
+    new_run,
+)
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import holds, overdue, ties
 from tocsin_node.core.store.runs import put_run
@@ -90,7 +99,7 @@ def _cycle(name: str, through: str) -> Rejected:
 
 
 def start(state: State, ended: Run) -> None:
-    """Makes the runs that come after one that has just ended; what is there already stays."""
+    """Creates the runs that follow a run that has just ended."""
     names = state.dependants.get(ended.job)
     if not names or state.job(ended.job) is None:
         return  # the runs of a deleted job start nothing
@@ -108,7 +117,8 @@ def start(state: State, ended: Run) -> None:
             upstream=ended.name,
             inherited=ended.origin.period if state.schema >= 6 else None,
         )
-        run = new_run(job, run_name(name, ended), origin)
+        run = new_run(job, _unused_name(state, job, ended), origin)
+        # Only before schema 7 can the name be taken.
         if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
             continue
         put_run(state, run)
@@ -122,13 +132,47 @@ def _holds(after: After, ended: Run) -> bool:
     return after.condition is Condition.ANY or after.condition is _ENDS.get(ended.state)
 
 
-def run_name(job: str, upstream: Run) -> str:
-    """The name of the run of a job that comes after a run: the same whenever it is asked for.
+def _unused_name(state: State, job: Job, upstream: Run) -> str:
+    """The name of a dependant's new run: `run_name`, with a suffix if another run could have it.
 
-    The uid of the job before tells apart runs that are named alike: of two jobs that both come
-    before this one, and of a job that was deleted and created again. A run that was retried by
-    hand ends once more, and what comes after that end is a run of its own: its record may be gone
-    that came after the first, and no two runs may have the same idempotency key.
+    A repeated name would repeat an idempotency key, even if the earlier run was evicted. The suffix
+    avoids the log index where it can, so that a run repeated after a restore keeps its key.
+    """
+    name = run_name(job.name, upstream)
+    if state.schema < 7:
+        return name
+    if _is_ambiguous(state, job, upstream):
+        name += _suffix(f"{upstream.name} {upstream.cause is Cause.BACKFILL}")
+    if name in state.runs:  # the upstream run's own name was used before
+        name = run_name(job.name, upstream) + _suffix(f"{upstream.name} {state.index}")
+    return name
+
+
+def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
+    """Whether the end of another run could give `run_name` the same result."""
+    period = upstream.origin.period
+    earliest_ms = upstream.create_time_ms if period is None else period.from_ms
+    if job.version != job.uid and job.update_time_ms >= earliest_ms:
+        return True  # it may have followed another job with this uid until the edit
+    for after in job.template.after:
+        if after.job != upstream.job:
+            # Jobs that one entry created share a uid, and so can jobs from different shards.
+            if (other := state.jobs.get(after.job)) is not None and other.uid == upstream.uid:
+                return True
+        elif after.condition is Condition.ANY and upstream.cause is Cause.BACKFILL:
+            return True  # it may have the name of a run that missed its start deadline
+    return False
+
+
+def _suffix(text: str) -> str:
+    return "-" + hashlib.blake2b(text.encode(), digest_size=6).hexdigest()
+
+
+def run_name(job: str, upstream: Run) -> str:
+    """The usual name of the run of a job that follows an upstream run.
+
+    The uid distinguishes most upstream jobs, including one that was deleted and created again. A
+    run that was retried by hand ends again, and each end starts a run with a name of its own.
     """
     last = upstream.name.rpartition("/")[2]
     if len(last) > LAST_PART_CHARS_MAX:
