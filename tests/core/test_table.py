@@ -157,6 +157,7 @@ BeginBackfill                      | = | = | = | = | = | = | = | =
 BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
+CancelBackfills                    | = | = | = | = | = | = | = | =
 EnableAuth                         | = | = | = | = | = | = | = | =
 ApplyAccess                        | = | = | = | = | = | = | = | =
 RevokeToken                        | = | = | = | = | = | = | = | =
@@ -563,6 +564,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "BackfillRuns": lambda m: c.BackfillRuns(backfill(m), m.state.jobs[NAME].uid, (T0,)),
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
+    "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
     "EnableAuth": lambda m: c.EnableAuth(),
     "ApplyAccess": lambda m: c.ApplyAccess(m.request(), namespaces=(NamespacePolicy("default"),)),
     "RevokeToken": lambda m: c.RevokeToken(m.request(), m.one(MAKE["OpenSession"](m)).value.id),

@@ -80,6 +80,7 @@ def commands_about_a(change):
         c.EndWide(change),
         c.BackfillRuns(change, 1, (1,)),
         c.EndBackfill(KEY, change, True),
+        c.CancelBackfills(KEY, JOB, ()),
         c.BeginBackfill(KEY, JOB, 1, 0, 1, 1, 1),
     ]
 

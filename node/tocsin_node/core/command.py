@@ -626,6 +626,16 @@ class EndBackfill(Command, frozen=True, tag=51):
     cancelled: bool
 
 
+class CancelBackfills(Command, frozen=True, tag=53):
+    """Ends a job's active backfill, if any, and cancels the waiting runs of all its backfills."""
+
+    schema: ClassVar[int] = 7
+
+    request: RequestKey
+    name: str
+    downstream: tuple[str, ...]  # the other jobs whose runs the caller may cancel
+
+
 class EnableAuth(Command, frozen=True, tag=60):
     """From now on every node requires tokens, and queue grants apply."""
 
@@ -979,6 +989,7 @@ AnyCommand = (
     | BeginBackfill
     | BackfillRuns
     | EndBackfill
+    | CancelBackfills
     | EnableAuth
     | ApplyAccess
     | RevokeToken

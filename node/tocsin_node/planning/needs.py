@@ -171,7 +171,7 @@ class Judge:
         override = f"tocsin run retry {run.name} --ignore-needs"
         if gap.why in (Why.FAILED, Why.CANCELLED):
             if name := self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun):
-                first_name = self._first_failure(name)
+                first_name = self._first_failure(name, namespace_of(run.job))
                 return f"tocsin run retry {first_name}" + " --downstream" * (first_name != name)
             return f"{backfill} --again" + (" --downstream" if run.origin.rerun else "")
         return {
@@ -182,10 +182,10 @@ class Judge:
             Why.PAUSED: f"tocsin job resume {gap.job}",
         }.get(gap.why, "")
 
-    def _first_failure(self, name: str) -> str:
+    def _first_failure(self, name: str, namespace: str) -> str:
         """Follows a run that failed for its needs to the failed run that it needs.
 
-        It stays in the namespace, because the reader may not be allowed to view another.
+        It stays in the waiting run's namespace, because the reader may not see any other.
         """
         for _ in range(FOLLOWED_MAX):
             run = self._state.runs[name]
@@ -193,7 +193,7 @@ class Judge:
             if gap is None or gap.why > Why.CANCELLED:
                 break
             cause = self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun)
-            if not cause or namespace_of(cause) != namespace_of(name):
+            if not cause or namespace_of(cause) != namespace:
                 break
             name = cause
         return name

@@ -1,5 +1,8 @@
 """Needs across teams."""
 
+import asyncio
+from datetime import UTC, datetime, timedelta
+
 from tocsin import Cron, Job
 
 DAILY = {"schedules": [{"cron": "@daily"}]}
@@ -46,3 +49,28 @@ async def test_a_graph_shows_nothing_of_a_team_that_the_caller_may_not_view(team
     assert [(node.job, node.omitted_count) for node in found.graph.nodes] == [("red/c", 0)]
     assert "blue" not in str(found)
     assert (await red.error("GetJobGraph", name="blue/b")).reason == "PERMISSION_DENIED"
+
+
+async def test_cancelling_a_backfill_leaves_the_runs_of_another_team(teams):
+    above = []
+    for name in ("red/a", "red/b", "blue/c"):
+        queue = name.partition("/")[0]
+        job = Job(name=name, handler="h", queue=queue, schedules=[Cron("@daily")], needs=above)
+        await teams.admin.create_job(job)
+        above = [name]
+    start = datetime(2024, 1, 1, tzinfo=UTC)
+    await teams.admin.backfill(
+        "red/a", start, start + timedelta(5), again=True, downstream=True, max_concurrent_runs=2
+    )
+
+    async def states(parent):
+        runs = teams.admin.list_runs(parent)
+        return [run.state async for run in runs if "~" in run.name]
+
+    while (await teams.admin.get_backfill("red/a")).done_count < 6:
+        await asyncio.sleep(0.01)
+    await (await teams.user("operator:red", "viewer:blue")).call("CancelBackfill", name="red/a")
+    assert await states("red") == ["CANCELLED"] * 4
+    assert await states("blue") == ["PENDING"] * 2
+    await teams.admin.cancel_backfill("red/a")
+    assert await states("blue") == ["CANCELLED"] * 2

@@ -1,10 +1,9 @@
-"""Backfills: occurrences that never ran are run after all, because somebody asked for them.
+"""Backfills: runs, on request, occurrences that never ran.
 
-Owns which occurrences those may be, what the ledger says of them afterwards, and their names. One
-that was missed or skipped gets the run that it never had, under the name that it would have had; so
-asking twice makes nothing new. What ran already, and what the ledger knows nothing about, runs only
-on purpose, and under names that hold the request id. A backfill is a wide change (wide.py): a new
-leader goes on where the last one stopped. It makes only so many runs that are not over.
+A missed or skipped occurrence gets the name that its run would have had, so asking twice creates
+nothing new. With `again`, every occurrence runs, under a name that includes the request id. A
+backfill is a bulk operation (bulk.py), so a new leader continues it. It limits how many of its runs
+are unfinished at once.
 """
 
 from __future__ import annotations
@@ -18,7 +17,13 @@ from typing import Self
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
-from tocsin_node.core.command import BackfillRuns, BeginBackfill, EndBackfill, EndWide
+from tocsin_node.core.command import (
+    BackfillRuns,
+    BeginBackfill,
+    CancelBackfills,
+    EndBackfill,
+    EndWide,
+)
 from tocsin_node.core.model import (
     BulkOperation,
     Cause,
@@ -32,7 +37,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, capacity, checks, needs, reruns, runs
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.history import divide_range
-from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
 from tocsin_node.core.store.state import State
 
 AT_ONCE_MAX = 100  # runs of one backfill that are not over, and of one entry
@@ -228,7 +233,13 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         old = state.runs.get(run.name)
         if old is None:
             put_run(state, run)
-        elif checks.ended(old) and not order.again:  # it lapsed: nobody was ever given it
+        elif order.again:
+            reruns.reuse(state, change.id, old)
+        elif state.schema >= 7 and checks.ended(old):
+            # It missed its start deadline and never ran. Its definition and period are outdated.
+            remove_run(state, old.name)
+            put_run(state, changed(run, hand_retry_count=old.hand_retry_count + 1))
+        elif checks.ended(old):
             again = runs.anew(state, old)
             origin = replace(
                 old.origin, cause=run.cause, due_time_ms=run.due_time_ms, rerun=run.origin.rerun
@@ -252,10 +263,45 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
         return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has ended")
     order = Order.read(change.subject)
     if command.cancelled:
-        for name in (*unfinished(state, order.job), *reruns.downstream_runs(state, change.id)):
-            if state.runs[name].state is RunState.PENDING:
-                runs.cancel(state, state.runs[name], "its backfill was cancelled")
-        change = replace(change, subject=order.as_cancelled().words())
-        state.put_wide(change)
+        names = [*unfinished(state, order.job), *reruns.downstream_runs(state, change.id)]
+        _cancel_runs(state, [name for name in names if state.runs[name].state is RunState.PENDING])
+        _mark_cancelled(state, change)
     checks.remember(state, command.request, order.job)
     return bulk.end(state, EndWide(change.id))
+
+
+def waiting_runs(state: State, name: str) -> list[str]:
+    """The runs of a job's backfills that wait to start or to retry, downstream runs included.
+
+    A backfill ends when its last run is created, so these may belong to several ended ones.
+    """
+    own = [rerun for rerun in state.reruns.values() if rerun.jobs[0].job == name]
+    foreign = state.reruns.keys() - {rerun.id for rerun in own}
+    names = [run for run in unfinished(state, name) if state.runs[run].origin.rerun not in foreign]
+    for rerun in own:
+        names += reruns.downstream_runs(state, rerun.id)
+    return [run for run in names if run in state.waiting]
+
+
+def cancel_backfills(state: State, command: CancelBackfills) -> Result:
+    if (known := checks.known_request(state, command.request, {})) is not None:
+        return known
+    jobs = {command.name, *command.downstream}
+    names = [run for run in waiting_runs(state, command.name) if state.runs[run].job in jobs]
+    _cancel_runs(state, names)
+    change = of_job(state, command.name) or of_job(state, command.name, over=True)
+    if change is not None and (names or change.end_time_ms is None):
+        _mark_cancelled(state, change)
+        if change.end_time_ms is None:
+            bulk.end(state, EndWide(change.id))
+    checks.remember(state, command.request, command.name)
+    return Applied()
+
+
+def _cancel_runs(state: State, names: list[str]) -> None:
+    for name in in_creation_order(state, names) if state.schema >= 7 else names:
+        runs.cancel(state, state.runs[name], "its backfill was cancelled")
+
+
+def _mark_cancelled(state: State, change: BulkOperation) -> None:
+    state.put_wide(replace(change, subject=Order.read(change.subject).as_cancelled().words()))

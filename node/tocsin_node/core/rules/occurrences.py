@@ -33,7 +33,7 @@ from tocsin_node.core.rules import bulk, calendars, capacity, checks, halts, ove
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex, added
-from tocsin_node.core.store.runs import enter_pending, put_run
+from tocsin_node.core.store.runs import enter_pending, in_creation_order, put_run
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
@@ -224,6 +224,11 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
     Returns:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
+    if own.shuffled and state.schema >= 7:  # sort once, rather than for every occurrence
+        own.scheduled, own.shuffled = (
+            dict.fromkeys(in_creation_order(state, own.scheduled)) or (),
+            False,
+        )
     policy, queued = job.template.overlap, own.queued(state.time_ms)
     if job.template.is_each_host:
         policy = Overlap.QUEUE_ALL  # its own policy applies on each host
@@ -262,14 +267,16 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
 def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
     """The newest waiting run that may stand for a further occurrence of its job.
 
-    Never one that was triggered, or that may have begun. And not one that an older definition made
-    to be executed otherwise: what the present one asks for would be done as the old one says.
+    It is never a triggered run, one that may have started, or one whose definition executes
+    differently from the job's current one.
 
     Args:
-        most: look only at this many of the runs that were queued last.
+        most: look only at this many of the newest runs.
     """
     newest_first: Iterable[str] = islice(reversed(own.scheduled), most)
-    if own.shuffled:
+    if own.shuffled and state.schema >= 7:
+        newest_first = islice(reversed(in_creation_order(state, own.scheduled)), most)
+    elif own.shuffled:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
     for name in newest_first:
         run = state.runs[name]

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from tocsin_node.core import shares
 from tocsin_node.core.command import RerunTimes
-from tocsin_node.core.model import Cause, Job, Origin, Run, namespace_of, new_run, utc_name
+from tocsin_node.core.model import Cause, Job, Origin, Run, changed, namespace_of, new_run, utc_name
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, needs
+from tocsin_node.core.rules import capacity, checks, needs
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -87,15 +87,36 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
     rerun, end = state.reruns[change.id], min(part.created + command.count, part.count)
     for at in range(part.created, end):
         run = backfill_run(state, state.jobs[part.job], part.time_at(at), rerun.request, change.id)
-        if run.name not in state.runs:
+        if (old := state.runs.get(run.name)) is None:
             put_run(state, run)
-    state.reruns[change.id] = rerun.with_job(replace(part, created=end))
+        else:
+            reuse(state, change.id, old)
+    rerun = state.reruns[change.id]
+    state.reruns[change.id] = rerun.with_job(replace(rerun.of_job(part.job) or part, created=end))
     state.put_wide(replace(change, done=change.done + end - part.created))
     return Applied()
 
 
+def reuse(state: State, change: int, run: Run) -> None:
+    """Counts a run that an earlier backfill with the same request id created as this one's.
+
+    Otherwise its downstream runs would wait for a run that is never created.
+    """
+    if state.schema < 7 or change not in state.reruns:
+        return
+    if checks.ended(run):
+        _record(state, change, run)
+    else:
+        origin = replace(run.origin, rerun=change)
+        put_run(state, changed(replace(run, origin=origin), revision=state.index))
+
+
 def run_ended(state: State, run: Run) -> None:
-    rerun = state.reruns.get(run.origin.rerun)
+    _record(state, run.origin.rerun, run)
+
+
+def _record(state: State, change: int, run: Run) -> None:
+    rerun = state.reruns.get(change)
     part = None if rerun is None else rerun.of_job(run.job)
     if rerun is not None and part is not None and part.uid == run.uid:
         state.reruns[rerun.id] = rerun.with_job(

@@ -74,6 +74,7 @@ NAMES: dict[type, _Names] = {
     **_rows(_gate, c.SetGate, c.PauseGate, c.DeleteGate),
     **_rows(_bulk_operation, c.AdvanceWide, c.EndWide, c.BackfillRuns, c.EndBackfill),
     c.BeginBackfill: _backfill,
+    c.CancelBackfills: lambda state, command: [command.name, *command.downstream],
     c.ApplyJobs: _batch,
     # These concern the shard as a whole.
     **_rows(

@@ -6,12 +6,17 @@ So a success writes nothing. The floor rises when a stored result is dropped.
 
 An ordinary run is recorded when it is evicted. A backfill or a retry by hand is recorded when it
 ends, so that the last run to end decides, in whatever order the runs are evicted.
+
+A covered time without a result of its own has that of its covering run. This is not always the
+result of that run's nominal time, because `backfill --again` replaces one time only.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime
+
+from msgspec.structs import replace
 
 from tocsin_node.core.model import (
     FINAL_STATES,
@@ -50,7 +55,7 @@ class ResultReader:
         outcome = None if found is None else found.outcome
         result = self._own(time_ms, ran=outcome is Outcome.RUN)
         if result is None and found is not None and outcome is Outcome.COALESCED:
-            return self._own(_nominal_ms(found.run), ran=True)
+            return _covering_result(self._state, job, _nominal_ms(found.run))
         return result
 
     def for_ranges(self) -> Callable[[int, Range], RunState | None]:
@@ -82,8 +87,35 @@ class ResultReader:
             return result
         if run is not None:
             return run.state
-        is_known = state.schema >= 6 and time_ms > _floor_ms(state, self._job)
-        return RunState.SUCCEEDED if is_known else None
+        return _inferred(state, self._job, time_ms)
+
+
+def _inferred(state: State, job: Job, time_ms: int) -> RunState | None:
+    """The result of a time that ran, and that has neither a run nor a stored result."""
+    return RunState.SUCCEEDED if state.schema >= 6 and time_ms > _floor_ms(state, job) else None
+
+
+def _covering_result(state: State, job: Job, time_ms: int) -> RunState | None:
+    """The result of the run that is named after a time, for the other times that it covers."""
+    if (run := state.runs.get(f"{job.name}/{utc_name(time_ms)}")) is not None:
+        return run.state
+    stored = state.retention.results.get(job.name)
+    for covering_ms, result in stored.covering if stored else ():
+        if covering_ms == time_ms:
+            return result
+    return _stored(state, job.name, time_ms) or _inferred(state, job, time_ms)
+
+
+def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState | None) -> None:
+    """Stores a covering run's result if it would be lost, for as long as the ledger names it."""
+    if state.schema < 7 or job.deleted or _covering_result(state, job, time_ms) is result:
+        return
+    ranges = state.ledger[job.name].ranges
+    named = {kept.run for kept in ranges if kept.outcome is Outcome.COALESCED}
+    stored = state.retention.results.get(job.name) or Results(job.name)
+    results = dict(stored.covering) | {time_ms: result}
+    covering = tuple(each for each in results.items() if f"{job.name}/{utc_name(each[0])}" in named)
+    state.retention.put(replace(stored, covering=covering))
 
 
 def _floor_ms(state: State, job: Job) -> int:
@@ -108,9 +140,29 @@ def rerun_ended(state: State, run: Run) -> None:
     if _is_again(run):
         # One that was cancelled before it could start has changed nothing.
         if run.last_token and state.ledger[run.job].range_at(time_ms) is not None:
+            job = state.jobs[run.job]
+            before = _covering_result(state, job, time_ms)
             _store(state, run.job, time_ms, run.state)
+            _keep_covering_result(state, job, time_ms, before)
     elif not _was_skipped(state, run.job, time_ms):
         _store(state, run.job, time_ms, run.state)
+        if state.schema >= 7 and run.covers_count > 1 and run.state is RunState.SUCCEEDED:
+            _forget_covered(state, run)
+
+
+def _forget_covered(state: State, run: Run) -> None:
+    """Lets every time that a run covers follow it again, including those that ran on their own."""
+    stored, ledger = state.retention.results.get(run.job), state.ledger[run.job]
+    for time_ms in stored.times() if stored else ():
+        kept = ledger.range_at(time_ms)
+        if kept is not None and kept.outcome is Outcome.COALESCED and kept.run == run.name:
+            state.retention.put(state.retention.results[run.job].with_result(time_ms, None))
+
+
+def covering_run_evicted(state: State, run: Run) -> None:
+    """Records a removed run that covered several times. Call it after `run_evicted`."""
+    if run.nominal_time_ms is not None and run.cause is not Cause.CHILD:
+        _keep_covering_result(state, state.jobs[run.job], run.nominal_time_ms, run.state)
 
 
 def run_evicted(state: State, run: Run) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
+from typing import Annotated
 
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, RunState
 
 RESULTS_MAX = 1_000  # per job
@@ -21,11 +23,14 @@ class Results(Record, frozen=True):
     Attributes:
         floor_ms: the nominal time of the newest result that was dropped, if any.
         packed: per result, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
+        covering: by nominal time, the results of evicted runs that cover other times, where
+            `backfill --again` has given the run's own time another result. None is unknown.
     """
 
     job: str
     floor_ms: int | None = None
     packed: bytes = b""
+    covering: Annotated[tuple[tuple[int, RunState | None], ...], Since(7)] = ()
 
     @property
     def count(self) -> int:
@@ -53,7 +58,7 @@ class Results(Record, frozen=True):
             dropped_ms = int.from_bytes(packed[:_WIDTH], "big", signed=True) >> 2
             floor_ms = dropped_ms if floor_ms is None else max(floor_ms, dropped_ms)
             packed = packed[_WIDTH:]
-        return Results(self.job, floor_ms, packed)
+        return Results(self.job, floor_ms, packed, self.covering)
 
     def _find(self, time_ms: int) -> int:
         return bisect_left(range(self.count), time_ms << 2, key=self._value)
@@ -87,7 +92,7 @@ class Retention:
         return [(self.since_index, self.since_ms)] if self.since_index else []
 
     def put(self, results: Results) -> None:
-        if results.packed or results.floor_ms is not None:
+        if results.packed or results.covering or results.floor_ms is not None:
             self.results[results.job] = results
         else:
             self.results.pop(results.job, None)

@@ -36,9 +36,10 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     watched: bool  # `Job.is_watched`
     ledger: Ledger | None = None  # replicated, unlike the rest; here it needs no table of its own
     runs: Names = ()  # all, in order of creation
+    # The order of `pending`, `scheduled` and `active` differs after a restore, so rules must sort.
     pending: Names = ()
     scheduled: Names = ()  # pending occurrences that were never granted
-    shuffled: bool = False  # `scheduled` may not be in order of nominal time
+    shuffled: bool = False  # `scheduled` may not be in order of creation
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 
 from tocsin_node.core.model import (
     Cause,
@@ -15,7 +16,7 @@ from tocsin_node.core.store.counters import key_name, key_scope
 from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
-from tocsin_node.core.store.results import run_evicted
+from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.state import State
 
@@ -42,6 +43,16 @@ def put_run(state: State, run: Run) -> None:
     else:
         LEAVE[before.stage.state](state, own, before)
     ENTER[run.stage.state](state, own, run)
+
+
+def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
+    """Sorts runs by stored values, so that a restored replica gets the same order as a live one."""
+
+    def place(name: str) -> tuple[int, int, str]:
+        origin = state.runs[name].origin
+        return origin.create_index, origin.nominal_time_ms or 0, name
+
+    return sorted(names, key=place)
 
 
 def retire_run(state: State, name: str) -> None:
@@ -93,6 +104,8 @@ def drop_run(state: State, name: str) -> None:
             retention.note_eviction(namespace, stage.end_index)
         if stage.state is not _SUCCEEDED or (run.origin.nominal_time_ms or 0) <= retention.since_ms:
             run_evicted(state, run)
+        if run.origin.covers_count > 1:
+            covering_run_evicted(state, run)
 
 
 def use_version(state: State, run: Run) -> None:

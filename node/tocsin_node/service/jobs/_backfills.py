@@ -24,7 +24,7 @@ from tocsin_node.planning.backfill import candidates
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
-from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import Known, ServiceBase
 from tocsin_node.service.context import CallContext
 
@@ -149,9 +149,20 @@ class Backfills(ServiceBase):
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
-            change = rules.of_job(self._replica.state, name)
-            if change is None or self._repeated(key) is not None:
-                return Known(self._newest(name, context.caller))
+            state, caller = self._replica.state, context.caller
+            if state.job(name) is None or self._repeated(key) is not None:
+                return Known(self._newest(name, caller))
+            change = rules.of_job(state, name)
+            jobs = {state.runs[run].job for run in rules.waiting_runs(state, name)}
+            if change is not None and change.id in state.reruns:
+                jobs.update(part.job for part in state.reruns[change.id].jobs)
+            if change is None and not any(map(caller.operates, jobs)):
+                return Known(self._newest(name, caller))
+            if change is None or state.schema >= 7:
+                downstream = sorted(filter(caller.operates, jobs - {name}))
+                return commands.CancelBackfills(key, name, tuple(downstream))
+            if not all(map(caller.operates, jobs)):  # this command cannot leave any run out
+                raise caller.missing(Role.OPERATOR, purpose="for every job of this backfill")
             return commands.EndBackfill(key, change.id, cancelled=True)
 
         await self._change(decide, context)
