@@ -12,7 +12,7 @@ from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.alarm_events import AlarmEvents
 from tocsin_node.leader.backfills import Backfills
-from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.deadlines import Deadlines
@@ -107,7 +107,7 @@ class RaftGroup:
                 *job_loops,
                 Resumer(self.replica, job_loops),
                 AlarmEvents(self.replica),
-                Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+                BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 Backfills(self.replica),
                 Upgrade(self.replica),
                 ByteLimitKeeper(self.replica),

@@ -19,7 +19,7 @@ from tocsin_node.core.model import AttemptOutcome, Overlap, Schedule, ScheduleKi
 from tocsin_node.runtime import slicing
 
 RUNS = 2_000
-LOOKS_MAX = 1_000  # between two turns of the event loop, by all loops together
+CHECKS_MAX = 1_000  # between two turns of the event loop, by all loops together
 LOOK_S = 50e-6  # virtual time that a look takes
 
 
@@ -100,7 +100,7 @@ async def test_a_term_begins_in_slices_however_many_runs_wait() -> None:
         for _ in range(RUNS):
             await asyncio.sleep(0)
     assert looks.all >= 2 * RUNS, "the dispatcher and the deadlines look at each"
-    assert looks.most <= LOOKS_MAX
+    assert looks.most <= CHECKS_MAX
     await until(lambda: node.dispatcher.oldest_due_time_ms() is not None)
     worker = node.worker(slots=RUNS)
     await worker.greet()

@@ -16,7 +16,7 @@ from tocsin.v1 import calendar_pb2 as pb
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import BulkOperation
 from tocsin_node.leader import bulk as walks
-from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.bulk import BulkOperations
 
 SAT, SUN = pb.WEEKDAY_SATURDAY, pb.WEEKDAY_SUNDAY
 WEEKEND = [pb.CalendarWindow(weekdays=[SAT, SUN])]
@@ -241,15 +241,15 @@ async def test_a_change_goes_on_under_the_next_leader(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(walks, "PIECE_MAX", 2)
-    names, halfway = Wide._next_names, asyncio.Event()
+    names, halfway = BulkOperations._next_names, asyncio.Event()
 
-    async def halt_halfway(self: Wide, change: BulkOperation) -> list[str]:
+    async def halt_halfway(self: BulkOperations, change: BulkOperation) -> list[str]:
         if not halfway.is_set() and self._replica.state.wide[change.id].done >= 4:
             halfway.set()
             await asyncio.Event().wait()
         return await names(self, change)
 
-    monkeypatch.setattr(Wide, "_next_names", halt_halfway)
+    monkeypatch.setattr(BulkOperations, "_next_names", halt_halfway)
     stubs = three.stubs[await three.leader()]
     await store(stubs)
     for number in range(10):

@@ -16,7 +16,7 @@ from tests.properties.tzif import OneChange
 from tests.support.api import DEADLINE_S, Cluster, Stubs, config, create, job, refusal, rid, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, job_pb2
 from tocsin_node.config import Config
-from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.schedule import ZoneDatabase, installed_zones
 from tocsin_node.server import Server
 
@@ -246,12 +246,12 @@ async def test_a_new_leader_goes_on_with_an_update_and_who_is_not_reached_does_n
             lambda: all(r == new.release and up for _, r, up in server.group.fitness.releases())
         )
 
-        walk = Wide._pass
+        walk = BulkOperations._pass
 
-        async def stand_still(self: Wide) -> None:
+        async def stand_still(self: BulkOperations) -> None:
             await asyncio.Event().wait()
 
-        monkeypatch.setattr(Wide, "_pass", stand_still)
+        monkeypatch.setattr(BulkOperations, "_pass", stand_still)
         await cluster.leader()
         await cluster.stop_node(leader)  # so that the next one stands still from its start
         await until(lambda: any(cluster.serving()))
@@ -281,7 +281,7 @@ async def test_a_new_leader_goes_on_with_an_update_and_who_is_not_reached_does_n
         )
         assert refused.reason == "WIDE_CHANGE_IN_PROGRESS"
 
-        monkeypatch.setattr(Wide, "_pass", walk)
+        monkeypatch.setattr(BulkOperations, "_pass", walk)
         await cluster.stop_node(leader)
         await until(lambda: any(cluster.serving()))
         stubs = cluster.stubs[await cluster.leader()]

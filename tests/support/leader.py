@@ -35,7 +35,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Result
 from tocsin_node.embedded.loop import SteppedLoop
-from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
@@ -208,7 +208,7 @@ class Node:
         self.ticker = Ticker(self.replica, proposer=self.dispatcher)
         self.dispatcher.upcoming = self.ticker.backlog
         self.watchdog = Watchdog(self.replica)
-        self.wide = Wide(self.replica)
+        self.wide = BulkOperations(self.replica)
         self.deadlines = Deadlines(self.replica)
         self.self_check = SelfCheck(self.replica, self.leases, self.dispatcher, self.ticker)
         self.service = WorkerService(self.replica, self.dispatcher, self.leases)

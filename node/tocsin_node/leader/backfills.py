@@ -22,7 +22,9 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 _OWN = RequestKey("", b"")
 # Expected rejections: the state changed after the step was planned. The next pass plans it again.
-_MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.BLOCKED, Reason.QUOTA_EXCEEDED})
+_CONFLICTS = frozenset(
+    {Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.BLOCKED, Reason.QUOTA_EXCEEDED}
+)
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +60,7 @@ class Backfills(LeaderLoop):
     async def _note(self, change: BulkOperation, result: object) -> None:
         if not isinstance(result, Rejected):
             return
-        if result.reason not in _MOVED:
+        if result.reason not in _CONFLICTS:
             log.error("a step of backfill %d was rejected: %s", change.id, result.message)
         await asyncio.sleep(RETRY_MS / 1_000)
 

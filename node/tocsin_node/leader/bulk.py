@@ -54,7 +54,7 @@ class Walk:
         self.weight = weight
 
 
-class Wide(LeaderLoop):
+class BulkOperations(LeaderLoop):
     """Performs the active bulk operations, oldest first, while this node leads.
 
     Args:
@@ -106,7 +106,7 @@ class Wide(LeaderLoop):
             await self._replica.execute_many([EndWide(change.id)], reserved=True)
             log.info("wide change %d (%s %s) finished", change.id, change.kind, change.subject)
             return
-        await self._deal_with(change, names)
+        await self._process(change, names)
         self._cursor = names[-1]  # logged together with the next piece
 
     async def _next_names(self, change: BulkOperation) -> list[str]:
@@ -124,7 +124,7 @@ class Wide(LeaderLoop):
             sorted_parts.append(sorted(name for name in part if name > change.cursor))
         return heapq.merge(*sorted_parts)
 
-    async def _deal_with(self, change: BulkOperation, names: list[str]) -> None:
+    async def _process(self, change: BulkOperation, names: list[str]) -> None:
         """Proposes steps until all the names are done."""
         left: list[str] = names
         while left:
@@ -136,7 +136,7 @@ class Wide(LeaderLoop):
                 results = await self._replica.execute_many(commands, reserved=True)
                 self._cursor = ""
                 left = [*batch, *left]
-                if self._refused(change, results):
+                if self._log_rejections(change, results):
                     await asyncio.sleep(RETRY_MS / 1_000)
 
     async def _plan(
@@ -169,12 +169,12 @@ class Wide(LeaderLoop):
                 state.alerts.plan_failed(job, error, now_ms)  # the ticker clears it
             return None
 
-    def _refused(self, change: BulkOperation, results: Iterable[object]) -> bool:
+    def _log_rejections(self, change: BulkOperation, results: Iterable[object]) -> bool:
         """Logs unexpected rejections, and returns whether there were any."""
         found = [
             result
             for result in results
-            if isinstance(result, Rejected) and result.reason not in _MOVED
+            if isinstance(result, Rejected) and result.reason not in _CONFLICTS
         ]
         for result in found:
             log.error("a step of wide change %d was rejected: %s", change.id, result.message)
@@ -182,7 +182,7 @@ class Wide(LeaderLoop):
 
 
 # Expected rejections: the job was edited, deleted or replanned meanwhile. It is checked again.
-_MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND})
+_CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND})
 
 
 def _calendar_jobs(state: State, change: BulkOperation) -> Iterable[str]:

@@ -14,9 +14,9 @@ from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
-LOOK_MS = 1_000
+POLL_MS = 1_000
 # A clock measurement can be missing briefly, so an alarm is logged only after this many passes.
-LOOKS_BEFORE_ALARM = 3
+PASSES_BEFORE_ALARM = 3
 
 log = logging.getLogger(__name__)
 
@@ -24,10 +24,10 @@ log = logging.getLogger(__name__)
 class ClockKeeper(LeaderLoop):
     """Watches the cluster clock while this node leads."""
 
-    def __init__(self, replica: Replica, standing: NodeFitness) -> None:
+    def __init__(self, replica: Replica, fitness: NodeFitness) -> None:
         super().__init__("clock keeper")
         self._replica = replica
-        self._standing = standing
+        self._fitness = fitness
         self._logged = ("", "", 0)  # last logged source, trusted node and total step (ms)
         self._seen: dict[str, int] = {}  # consecutive passes in which each alarm was active
 
@@ -56,15 +56,15 @@ class ClockKeeper(LeaderLoop):
                 log.warning("cluster time established from source %s %s", source, node_id)
             await self._replica.execute(ClockBase(source, node_id, forward_ms), reserved=True)
             self._logged = now
-        self._tell()
-        await self._wake.wait(LOOK_MS)
+        self._log_alarms()
+        await self._wake.wait(POLL_MS)
 
-    def _tell(self) -> None:
-        alarms = self._standing.alarms(leads=True)
+    def _log_alarms(self) -> None:
+        alarms = self._fitness.alarms(leads=True)
         for alarm in alarms:
             self._seen[alarm] = self._seen.get(alarm, 0) + 1
-            if self._seen[alarm] == LOOKS_BEFORE_ALARM:
+            if self._seen[alarm] == PASSES_BEFORE_ALARM:
                 log.error("alarm: %s", alarm)
         for gone in [alarm for alarm in self._seen if alarm not in alarms]:
-            if self._seen.pop(gone) >= LOOKS_BEFORE_ALARM:
+            if self._seen.pop(gone) >= PASSES_BEFORE_ALARM:
                 log.warning("no longer: %s", gone)

@@ -22,7 +22,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 BATCH_MAX = 1_000
 
 # Expected rejections: the run was granted, has ended, or now covers a later occurrence.
-_MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE}) | HALTED
+_CONFLICTS = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE}) | HALTED
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +101,7 @@ class Deadlines(LeaderLoop):
         try:
             results = await self._replica.execute_many([Lapse(n) for n in names], reserved=True)
             for name, result in zip(names, results, strict=True):
-                if isinstance(result, Rejected) and result.reason not in _MOVED:
+                if isinstance(result, Rejected) and result.reason not in _CONFLICTS:
                     log.error("cannot end run %s after its start deadline: %s", name, result)
         except RaftError as error:
             log.info("outcome of ending %d runs is unknown: %s", len(names), error)

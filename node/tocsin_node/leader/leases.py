@@ -44,7 +44,7 @@ RENEWAL_GRACE_MS = 30_000  # after a cancel request or the attempt timeout
 STALL_MS = 500  # most lease time that counts between two clock readings
 PULSE_MS = 250  # longest sleep while leases exist, so that a longer gap means a freeze
 CONFIRM_TIMEOUT_S = 2.0  # for one round of leadership confirmation
-LOOKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
+CHECKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
 USED_STEPS = 6  # a silent lease's elapsed time is logged in this many steps per duration
 USED_STEP_MS_MIN = 1_500  # a live worker sends a heartbeat at least once a second
 USED_STEP_MS_MAX = 5_000  # bounds the elapsed time that a leader change forgets
@@ -62,7 +62,7 @@ class _Live:
     renewed_ms: int  # last renewal; elapsed time counts from here
     deadline_ms: int
     renewable_until_ms: int
-    look_ms: int  # time of its next check; other agenda entries for it are stale
+    check_ms: int  # time of its next check; other agenda entries for it are stale
     confirmed: bool
     used_ms: int  # elapsed time that has been logged or proposed
     cancel_seen: bool = False
@@ -120,19 +120,19 @@ class LeaseTime:
 
     def __init__(self, clock: ClusterClock) -> None:
         self._clock = clock
-        self._looked_ms = clock.elapsed_ms()
+        self._read_ms = clock.elapsed_ms()
         self.now_ms = 0
 
     def advance(self) -> bool:
         """Adds the time since the last reading, up to `STALL_MS`. Returns whether more passed."""
         elapsed_ms = self._clock.elapsed_ms()
-        passed_ms, self._looked_ms = elapsed_ms - self._looked_ms, elapsed_ms
+        passed_ms, self._read_ms = elapsed_ms - self._read_ms, elapsed_ms
         self.now_ms += min(passed_ms, STALL_MS)
         return passed_ms > STALL_MS
 
     def skip(self) -> None:
         """Discards the time since the last reading, during which no lease was tracked."""
-        self._looked_ms = self._clock.elapsed_ms()
+        self._read_ms = self._clock.elapsed_ms()
 
 
 class Leases(LeaderLoop):
@@ -142,7 +142,7 @@ class Leases(LeaderLoop):
         super().__init__("leases")
         self._replica = replica
         self._time = LeaseTime(replica.clock)
-        self._calm_ms = 0  # nothing expires before this instant of lease time
+        self._no_expiry_until_ms = 0  # nothing expires before this instant of lease time
         self._live: dict[str, _Live] = {}  # individually tracked leases, by run
         self._granted: dict[int, _Grant] = {}  # recent grants by token, until checked
         self._heard_ms: dict[str, int] = {}  # last frame by instance id, while grants are pending
@@ -162,7 +162,7 @@ class Leases(LeaderLoop):
         self._agenda.clear()
         self._renewed.clear()
         self._time.skip()
-        self._calm_ms = self._time.now_ms
+        self._no_expiry_until_ms = self._time.now_ms
         # `_pass` adopts these in time slices, and `_find` adopts one earlier on demand.
         self._inherited = dict(self._replica.state.leases)
 
@@ -195,7 +195,7 @@ class Leases(LeaderLoop):
                 live.renewed_ms = grant.received_ms[live.instance_id]
                 live.deadline_ms = live.renewed_ms + live.duration_ms
                 live.confirmed = True
-                self._look_later(name, live)
+                self._schedule_check(name, live)
         if live is not None or self._inherited.pop(name, None) is None:
             return live
         return self._adopt(name)
@@ -267,7 +267,7 @@ class Leases(LeaderLoop):
             live.renewed_ms, live.deadline_ms = now_ms, now_ms + live.duration_ms
             if not live.confirmed:
                 live.confirmed = True
-                self._look_later(run, live)
+                self._schedule_check(run, live)
             if live.used_ms:
                 live.used_ms = 0
                 self._renewed[run] = token
@@ -319,7 +319,7 @@ class Leases(LeaderLoop):
         if waiting is None:
             return
         self._round = self._begin_round()
-        self._round.add_done_callback(lambda done: _pass_on(done, waiting))
+        self._round.add_done_callback(lambda done: _copy_outcome(done, waiting))
 
     # -- logging elapsed time ----------------------------------------------------------------------
 
@@ -389,8 +389,8 @@ class Leases(LeaderLoop):
 
     def end_soon(self, ends: Sequence[Expire | Release]) -> None:
         """Runs `end` in the background."""
-        for at in range(0, len(ends), LOOKS_MAX):
-            self._tasks.spawn(self._end_logged(ends[at : at + LOOKS_MAX]), "ending leases")
+        for at in range(0, len(ends), CHECKS_MAX):
+            self._tasks.spawn(self._end_logged(ends[at : at + CHECKS_MAX]), "ending leases")
 
     async def _end_logged(self, ends: Sequence[Expire | Release]) -> None:
         try:
@@ -411,29 +411,29 @@ class Leases(LeaderLoop):
             await time_slice.run(map(self._find, list(self._inherited)))
             self._inherited.clear()  # any that remain have already ended
             return
-        if self._time.now_ms >= self._calm_ms:
-            at_ms, names = self._agenda.take(self._time.now_ms, LOOKS_MAX)
+        if self._time.now_ms >= self._no_expiry_until_ms:
+            at_ms, names = self._agenda.take(self._time.now_ms, CHECKS_MAX)
             if names:
-                self._look_at(at_ms, names)
+                self._check_leases(at_ms, names)
                 await time_slice.pause()
                 return
         await self._wake.wait(self._sleep_ms())
 
-    def _look_at(self, at_ms: int, names: Sequence[str]) -> None:
+    def _check_leases(self, at_ms: int, names: Sequence[str]) -> None:
         """Ends overdue leases, and logs the elapsed time of those that missed heartbeats."""
         ends: list[Expire | Release] = []
         silent: list[LeaseUsed] = []
         # Most of these leases have already ended.
         for name in filter(self._replica.state.leases.__contains__, names):
             live = self._find(name)
-            if live is None or live.look_ms != at_ms or live.ending:
+            if live is None or live.check_ms != at_ms or live.ending:
                 continue  # the lease has ended, or this agenda entry is stale
             if (end := self._overdue(name, live)) is not None:
                 ends.append(end)
                 continue
-            if (used := self._silence(name, live)) is not None:
+            if (used := self._elapsed_to_log(name, live)) is not None:
                 silent.append(used)
-            self._look_later(name, live)
+            self._schedule_check(name, live)
         next_ms = self._agenda.next_ms()
         while self._granted:
             token, grant = next(iter(self._granted.items()))
@@ -471,7 +471,7 @@ class Leases(LeaderLoop):
         grant.keep_until_ms = max(grant.keep_until_ms, until_ms)
         return True
 
-    def _silence(self, name: str, live: _Live) -> LeaseUsed | None:
+    def _elapsed_to_log(self, name: str, live: _Live) -> LeaseUsed | None:
         """The command that logs a silent lease's elapsed time, if it has grown by another step."""
         step_ms = _used_step_ms(live.duration_ms)
         used_ms = (self._time.now_ms - live.renewed_ms) // step_ms * step_ms
@@ -484,8 +484,8 @@ class Leases(LeaderLoop):
         next_ms = self._agenda.next_ms()
         if next_ms is None:
             return None
-        # After a freeze, even overdue leases wait until `_calm_ms`.
-        return max(1, min(max(next_ms, self._calm_ms) - self._time.now_ms, PULSE_MS))
+        # After a freeze, even overdue leases wait until `_no_expiry_until_ms`.
+        return max(1, min(max(next_ms, self._no_expiry_until_ms) - self._time.now_ms, PULSE_MS))
 
     # -- bookkeeping -------------------------------------------------------------------------------
 
@@ -543,14 +543,14 @@ class Leases(LeaderLoop):
             renewed_ms=renewed_ms,
             deadline_ms=until_ms,
             renewable_until_ms=granted_ms + timeout_ms + RENEWAL_GRACE_MS,
-            look_ms=until_ms,
+            check_ms=until_ms,
             confirmed=confirm_until_ms is None,
             used_ms=lease.used_ms,
         )
         if run.cancel_requested:
             self._note_cancel(live)
         if live.confirmed:
-            self._look_later(name, live)
+            self._schedule_check(name, live)
         return live
 
     def _note_cancel(self, live: _Live | None) -> None:
@@ -559,28 +559,28 @@ class Leases(LeaderLoop):
             until_ms = self._time.now_ms + RENEWAL_GRACE_MS
             live.renewable_until_ms = min(live.renewable_until_ms, until_ms)
 
-    def _look_later(self, run: str, live: _Live) -> None:
+    def _schedule_check(self, run: str, live: _Live) -> None:
         """Schedules the next check: at the deadline or the next step of elapsed time, if sooner.
 
         A renewal does not reschedule the check. When it comes due, it schedules the next one.
         """
         step_ms = _used_step_ms(live.duration_ms)
         steps = (self._time.now_ms - live.renewed_ms) // step_ms + 1
-        live.look_ms = min(live.renewed_ms + steps * step_ms, live.deadline_ms)
-        self._agenda.add(live.look_ms, (run,))
+        live.check_ms = min(live.renewed_ms + steps * step_ms, live.deadline_ms)
+        self._agenda.add(live.check_ms, (run,))
 
     def _advance(self) -> None:
         if self._agenda.next_ms() is None:
             self._time.skip()
         elif self._time.advance():
-            self._calm_ms = self._time.now_ms + PULSE_MS
+            self._no_expiry_until_ms = self._time.now_ms + PULSE_MS
 
 
 def _used_step_ms(duration_ms: int) -> int:
     return min(max(duration_ms // USED_STEPS, USED_STEP_MS_MIN), USED_STEP_MS_MAX)
 
 
-def _pass_on(done: asyncio.Future[None], waiting: asyncio.Future[None]) -> None:
+def _copy_outcome(done: asyncio.Future[None], waiting: asyncio.Future[None]) -> None:
     if waiting.done():
         return
     if done.cancelled():

@@ -77,7 +77,7 @@ class Ticker(LeaderLoop):
         self._in_flight: set[str] = set()  # jobs with a proposal in flight; never iterated
         self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
         self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
-        self._zones_told = False  # the warning about old tzdata was logged in this term
+        self._tzdata_warned = False  # the warning about old tzdata was logged in this term
         self._full = False  # the cluster's limit of pending runs is reached
         self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
         replica.subscribe(self._on_changes)
@@ -98,7 +98,7 @@ class Ticker(LeaderLoop):
         self._in_flight.clear()
         self._unplannable.clear()
         self._replan_ms.clear()
-        self._zones_told = False
+        self._tzdata_warned = False
         self._full = False
 
     def _forget_order(self) -> None:
@@ -254,8 +254,8 @@ class Ticker(LeaderLoop):
         """
         state = self._replica.state
         if not self._may_plan_zones() and planner.needs_zones(job.template):
-            if not self._zones_told:
-                self._zones_told = True
+            if not self._tzdata_warned:
+                self._tzdata_warned = True
                 log.warning(
                     "this node's tzdata is older than the cluster's; jobs with a time zone, "
                     "such as %s, wait for another leader",

@@ -17,7 +17,7 @@ from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000
 HALTED_LOOK_MS = 200
-TOLD_MAX = 10  # most dead letters per entry that are logged by name
+LOGGED_MAX = 10  # most dead letters per entry that are logged by name
 NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 
 log = logging.getLogger(__name__)
@@ -45,9 +45,9 @@ class Watchdog(LeaderLoop):
             self._wake.set()
             state = self._replica.state
             if state.alerts.raised or self._alerted:
-                self._tell_of_ends(changes)
+                self._log_ended_alerts(changes)
             if state.dropped_events:
-                self._tell_of_dropped(changes)
+                self._log_dropped_events(changes)
         runs, index = self._replica.state.runs, changes.index
         if not self._replica.state.failed_count:
             return
@@ -59,12 +59,12 @@ class Watchdog(LeaderLoop):
             and run.end_index == index
             and run.origin.child is None
         ]
-        for run in dead[:TOLD_MAX]:
+        for run in dead[:LOGGED_MAX]:
             log.warning("dead letter: run %s failed permanently: %s", run.name, run.reason)
-        if len(dead) > TOLD_MAX:
-            log.warning("dead letters: %d more runs failed permanently", len(dead) - TOLD_MAX)
+        if len(dead) > LOGGED_MAX:
+            log.warning("dead letters: %d more runs failed permanently", len(dead) - LOGGED_MAX)
 
-    def _tell_of_ends(self, changes: Changes) -> None:
+    def _log_ended_alerts(self, changes: Changes) -> None:
         """Logs the alerts that have ended."""
         jobs, alerted = self._replica.state.jobs, self._replica.state.alerts.raised
         for name in changes.jobs:
@@ -81,7 +81,7 @@ class Watchdog(LeaderLoop):
                 )
                 log.warning("alert over: job %s: %s", name, why)
 
-    def _tell_of_dropped(self, changes: Changes) -> None:
+    def _log_dropped_events(self, changes: Changes) -> None:
         """Logs a subscription's first dropped event, and again whenever the count has doubled."""
         for name in changes.jobs:
             dropped = self._replica.state.dropped_events.get(name)

@@ -36,10 +36,10 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
 BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
 AHEAD_MAX = 50  # most new runs that are granted in the entry that creates them
-AGAIN_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
+REGRANT_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
 # Rejections that are expected even if the run is ready afterwards. In the last two cases, a later
 # entry has created or retried the run.
-_PASSING = (
+_TRANSIENT = (
     *HALTED,
     Reason.BLOCKED,
     Reason.NOT_DUE,
@@ -299,9 +299,9 @@ class Dispatcher(LeaderLoop):
     def _refused(self, name: str, rejected: Rejected) -> None:
         if self._placement.place_of(name) is not READY:
             return  # the run is blocked, delayed or gone, which explains the rejection
-        if rejected.reason not in _PASSING:
+        if rejected.reason not in _TRANSIENT:
             log.error("granting %s was refused: %s", name, rejected.message)
-        retry_ms = self._replica.clock.now_ms() + AGAIN_MS
+        retry_ms = self._replica.clock.now_ms() + REGRANT_MS
         self._placement.place((self._replica.state.runs[name],), not_before_ms=retry_ms)
 
 

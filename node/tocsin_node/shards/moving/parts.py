@@ -10,7 +10,7 @@ from tocsin_node.core.command import Complete, ShardCommand
 from tocsin_node.core.result import Result
 from tocsin_node.core.store.state import State
 from tocsin_node.group import RaftGroup
-from tocsin_node.leader.leases import LOOKS_MAX
+from tocsin_node.leader.leases import CHECKS_MAX
 from tocsin_node.shards.moving.announcer import Announcer
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.moving.service import MoveService
@@ -63,5 +63,5 @@ class _NodeSite:
     async def end_leases(self, reports: Sequence[Complete]) -> None:
         self._leases.seal(reports)
         await asyncio.sleep(STOP_S)
-        for start in range(0, len(reports), LOOKS_MAX):
-            await self._leases.end(reports[start : start + LOOKS_MAX])
+        for start in range(0, len(reports), CHECKS_MAX):
+            await self._leases.end(reports[start : start + CHECKS_MAX])
