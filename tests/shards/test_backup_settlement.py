@@ -14,7 +14,7 @@ from tocsin_node.core.transfer import installing, purging
 from tocsin_node.raft.storage.snapshot import Snapshot
 from tocsin_node.shards.backup.bundle import Part
 from tocsin_node.shards.backup.settle import copy_tables, settle
-from tocsin_node.shards.backup.survey import Survey
+from tocsin_node.shards.backup.survey import BackupInventory
 from tocsin_node.shards.copies import editions
 
 MOVED = ("a", "b")
@@ -83,7 +83,7 @@ class History:
 def restored(points, without=()):
     """The settlement, and each shard's state as it would start."""
     states = {shard: snapshot.restore(data) for shard, data in points.items()}
-    survey = Survey()
+    survey = BackupInventory()
     for shard, state in states.items():
         survey.add(Part(shard, None, Snapshot(Path(), state.log_index, 1, 0, b"")), state)
     assert survey.missing() == list(without)

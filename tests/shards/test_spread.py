@@ -5,7 +5,7 @@ from itertools import pairwise
 from tests.support.shard_hosts import eventually, hosts
 from tocsin_node.shards import spread
 from tocsin_node.shards.spread import SETTLE_S, Spread
-from tocsin_node.shards.survey import SURVEY, Survey
+from tocsin_node.shards.survey import SURVEY, ShardReport
 
 NODES = ("n1", "n2", "n3")
 
@@ -14,7 +14,7 @@ def surveys(leaders, heirs=NODES, held=()):
     """`leaders` holds each shard's leader and term."""
     members = dict.fromkeys(NODES, "")
     return {
-        shard: Survey(leader, term, members, NODES, heirs, is_held=shard in held)
+        shard: ShardReport(leader, term, members, NODES, heirs, is_held=shard in held)
         for shard, (leader, term) in enumerate(leaders)
     }
 

@@ -45,12 +45,12 @@ IDENTITY_S = 1.0  # how long a member's published hash is reused
 log = logging.getLogger(__name__)
 
 
-class Survey(Struct):
+class InventoryRequest(Struct):
     keys: Annotated[list[Key], Meta(max_length=BATCH)]
 
 
 class Inventory(Struct):
-    """A member's answer to a survey."""
+    """A member's answer to an `InventoryRequest`."""
 
     held: dict[str, Holding]
     idle_s_max: float  # it has no room for logs that were last written longer ago
@@ -140,7 +140,7 @@ class Repair:
         """The hash of this process's token, which is public."""
         return token_hash(self._token).hex()
 
-    async def inventory(self, survey: Survey) -> Inventory:
+    async def inventory(self, survey: InventoryRequest) -> Inventory:
         self._require_member()
         held = await asyncio.to_thread(self._store.holdings, survey.keys)
         return Inventory(held, await asyncio.to_thread(self._store.idle_s_max))
@@ -228,7 +228,7 @@ class Repair:
 
         async def ask(member: str) -> None:
             try:
-                answer = await self._call(member, "inventory", Survey(keys))
+                answer = await self._call(member, "inventory", InventoryRequest(keys))
                 answers[member] = msgspec.convert(answer, Inventory)
             except ApiError as error:
                 log.debug("node %s did not list its run logs: %s", member, error)
@@ -258,7 +258,7 @@ class Repair:
 
         return await self._identities.get(url, IDENTITY_S, ask)
 
-    async def _call(self, member: str, name: str, request: Survey | Copy) -> object:
+    async def _call(self, member: str, name: str, request: InventoryRequest | Copy) -> object:
         if (url := self._others().get(member)) is None:
             raise Unavailable(f"node {member} has been removed")
         return await self._peers.call(url, name, request, self._token if self._is_secured else "")

@@ -18,7 +18,14 @@ from tocsin_node.shards.folders import Founders
 from tocsin_node.shards.founding import Founding, ask_members, member_addresses
 from tocsin_node.shards.members import FOLLOW_MEMBERS, Members
 from tocsin_node.shards.steward import TRANSFER, Steward
-from tocsin_node.shards.survey import HOLD, SURVEY, SURVEY_TIMEOUT_S, Survey, Surveyor, survey_all
+from tocsin_node.shards.survey import (
+    HOLD,
+    SURVEY,
+    SURVEY_TIMEOUT_S,
+    ShardReport,
+    ShardReporter,
+    survey_all,
+)
 
 if TYPE_CHECKING:
     from tocsin_node.shards.node import ShardNode
@@ -43,7 +50,7 @@ class Lifecycle:
         self.founding = Founding(replica, peers, self.host)
         self.steward = Steward(replica, peers, self.host, self.members)
         self.founding.preparations += [self._await_copies, self.steward.place_leader]
-        surveyor, add = Surveyor(replica), node.procedures.add
+        surveyor, add = ShardReporter(replica), node.procedures.add
         add(SURVEY, surveyor.survey)
         if node.shard_id == HOME:
             add(host.CHECK_HOST, self.host.check)
@@ -177,7 +184,7 @@ class Lifecycle:
             raise RequestError("SHARD_NOT_FOUND", f"there is no shard {shard_id}", detail=detail)
         return shard
 
-    def _proto(self, shard: Shard, survey: Survey | str = "") -> shard_pb2.Shard:
+    def _proto(self, shard: Shard, survey: ShardReport | str = "") -> shard_pb2.Shard:
         proto = shard_pb2.Shard(
             id=shard.id, port_offset=shard.port_offset, state=_STATES[shard.state]
         )

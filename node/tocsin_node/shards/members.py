@@ -19,7 +19,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.shards import ports
 from tocsin_node.shards.founding import member_addresses
 from tocsin_node.shards.procedures import Peers, Procedure
-from tocsin_node.shards.survey import HOLD, SURVEY_TIMEOUT_S, Survey, survey_all
+from tocsin_node.shards.survey import HOLD, SURVEY_TIMEOUT_S, ShardReport, survey_all
 
 CHANGE_TIMEOUT_S = 4.0
 FOLLOW_WAIT_S = 10.0
@@ -89,7 +89,7 @@ class Members:
                     while True:
                         reason = await self.send(shard_id) or reason
                         survey = (await survey_all(self._peers, [shard_id]))[shard_id]
-                        if isinstance(survey, Survey) and node_id not in survey.members:
+                        if isinstance(survey, ShardReport) and node_id not in survey.members:
                             return ""
                         await asyncio.sleep(RETRY_S)
             return f"shard {shard_id} ({reason})"
@@ -126,7 +126,7 @@ class Members:
             return []
         return [shard.id for shard in self._replica.state.sharding.active()[1:]]
 
-    async def _surveys(self, timeout_s: float) -> dict[int, Survey | str]:
+    async def _surveys(self, timeout_s: float) -> dict[int, ShardReport | str]:
         timeout_s = min(timeout_s / 2, SURVEY_TIMEOUT_S)
         return await survey_all(self._peers, self._others(), timeout_s=timeout_s)
 

@@ -6,13 +6,15 @@ from collections import Counter
 from collections.abc import Mapping
 
 from tocsin_node.core.sharding import HOME
-from tocsin_node.shards.survey import Survey
+from tocsin_node.shards.survey import ShardReport
 
 SETTLE_S = 15.0  # how long a leader must have led, and its successor been healthy
 PAUSE_MAX_S = 3_600.0
 
 
-def better_leader(shard_id: int, surveys: Mapping[int, Survey], heirs: list[str]) -> str | None:
+def better_leader(
+    shard_id: int, surveys: Mapping[int, ShardReport], heirs: list[str]
+) -> str | None:
     """The eligible member that leads the fewest shards, if a transfer evens out the counts."""
     led = Counter(survey.leader_id for survey in surveys.values())
     target = min(heirs, key=lambda member: (led[member], member), default=None)
@@ -28,7 +30,7 @@ class Spread:
         self._since_s: dict[tuple[int, int, str], float] = {}  # by shard, term and heir
         self._moved: dict[int, tuple[float, float]] = {}  # by shard: when, and the pause
 
-    def choose(self, surveys: Mapping[int, Survey], now_s: float) -> tuple[int, str] | None:
+    def choose(self, surveys: Mapping[int, ShardReport], now_s: float) -> tuple[int, str] | None:
         """Returns a shard and its next leader. Call it with each round of surveys."""
         keys = [(id_, each.term, heir) for id_, each in surveys.items() for heir in each.heirs]
         self._since_s = {key: self._since_s.get(key, now_s) for key in keys}

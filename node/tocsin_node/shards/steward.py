@@ -14,7 +14,7 @@ from tocsin_node.shards.host import Host
 from tocsin_node.shards.members import Members
 from tocsin_node.shards.procedures import Peers, Procedure
 from tocsin_node.shards.spread import Spread, better_leader
-from tocsin_node.shards.survey import Survey, survey_all
+from tocsin_node.shards.survey import ShardReport, survey_all
 
 PERIOD_MS = 1_000
 ALARM_AFTER_S = 10.0
@@ -77,7 +77,7 @@ class Steward(LeaderLoop):
             await self._move(*choice)
         await self._wake.wait(PERIOD_MS)
 
-    async def _correct(self, shard_id: int, survey: Survey | str) -> str:
+    async def _correct(self, shard_id: int, survey: ShardReport | str) -> str:
         if isinstance(survey, str):
             return f"shard {shard_id} has no leader that answers"
         wanted = self._replica.engine.members.committed.addresses
@@ -99,5 +99,5 @@ class Steward(LeaderLoop):
         return [shard.id for shard in self._replica.state.sharding.active()]
 
 
-def _answered(surveys: dict[int, Survey | str]) -> dict[int, Survey]:
-    return {shard_id: each for shard_id, each in surveys.items() if isinstance(each, Survey)}
+def _answered(surveys: dict[int, ShardReport | str]) -> dict[int, ShardReport]:
+    return {shard_id: each for shard_id, each in surveys.items() if isinstance(each, ShardReport)}

@@ -19,7 +19,7 @@ LOAD_WINDOW_S = 10.0
 LAG_MAX = 1_000  # most log entries that a member may lag and still take over
 
 
-class Survey(msgspec.Struct, frozen=True):
+class ShardReport(msgspec.Struct, frozen=True):
     """A leader's report on its shard.
 
     Attributes:
@@ -41,12 +41,12 @@ class Survey(msgspec.Struct, frozen=True):
     unreachable: tuple[str, ...] = ()
 
 
-SURVEY = Procedure("survey", bool, Survey)  # the request: whether to count namespaces
+SURVEY = Procedure("survey", bool, ShardReport)  # the request: whether to count namespaces
 HOLD = Procedure("hold_leader", str, bool)  # the id of the leader that an operator chose
 HOLD_S = 3_600.0
 
 
-class Surveyor:
+class ShardReporter:
     """Answers surveys in every process."""
 
     def __init__(self, replica: Replica) -> None:
@@ -54,11 +54,11 @@ class Surveyor:
         self._samples = deque([self._sample()])
         self._held_term, self._held_until_s = 0, 0.0
 
-    async def survey(self, count_namespaces: bool) -> Survey:
+    async def survey(self, count_namespaces: bool) -> ShardReport:
         engine, state = self._replica.engine, self._replica.state
         await engine.confirm_leadership(timeout=SURVEY_TIMEOUT_S)
         now_s, _ = self._sample()
-        return Survey(
+        return ShardReport(
             leader_id=engine.node_id,
             term=engine.term,
             members={engine.node_id: ""} | {p.id: p.join_progress for p in engine.peer_status()},
@@ -114,10 +114,10 @@ async def survey_all(
     *,
     timeout_s: float = SURVEY_TIMEOUT_S,
     count_namespaces: bool = False,
-) -> dict[int, Survey | str]:
+) -> dict[int, ShardReport | str]:
     """Asks the shards at once. One that does not answer gets the reason instead of a survey."""
 
-    async def ask(shard: int) -> tuple[int, Survey | str]:
+    async def ask(shard: int) -> tuple[int, ShardReport | str]:
         try:
             return shard, await peers.call(shard, SURVEY, count_namespaces, timeout_s=timeout_s)
         except RequestError as error:

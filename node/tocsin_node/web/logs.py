@@ -28,7 +28,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.calls import MEMBER_PATH
 from tocsin_node.runlogs.cluster import Chunk, ClusterLogs, Position
-from tocsin_node.runlogs.repair import Repair, Survey
+from tocsin_node.runlogs.repair import InventoryRequest, Repair
 from tocsin_node.runlogs.store import Copy, Offset, Store
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.runtime.turns import Turns
@@ -268,6 +268,6 @@ ROUTES = [
     _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
     _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
     Route(IDENTITY_PATH, _identity, methods=["POST"]),
-    _repair_call("inventory", Survey, Repair.inventory),
+    _repair_call("inventory", InventoryRequest, Repair.inventory),
     _repair_call("copy", Copy, Repair.copy),
 ]

@@ -22,7 +22,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
-from tocsin_node.service.stalls.survey import Survey
+from tocsin_node.service.stalls.survey import StallScan
 
 MOVES_MAX = 2_000  # runs per call
 
@@ -54,7 +54,7 @@ class Stalls(ServiceBase):
 
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
-            survey = Survey(self._replica.state, now_ms, self._serving, caller, namespace)
+            survey = StallScan(self._replica.state, now_ms, self._serving, caller, namespace)
             time_slice = self._slices.begin()
             for _ in survey.scan(self._names()):  # one step may examine a thousand runs
                 await time_slice.pause_if_expired()

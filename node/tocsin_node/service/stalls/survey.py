@@ -88,7 +88,7 @@ def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
     yield from seen.free()
 
 
-class Survey:
+class StallScan:
     """The stalls of one namespace, or of all. A monitor gets counts without names."""
 
     def __init__(

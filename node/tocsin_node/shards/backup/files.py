@@ -14,7 +14,7 @@ from tocsin_node.recovery import backups
 from tocsin_node.recovery.backups import BackupError, Contents
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.bundle import Part
-from tocsin_node.shards.backup.survey import PartSummary, Survey, load_part, shard_of
+from tocsin_node.shards.backup.survey import BackupInventory, PartSummary, load_part, shard_of
 from tocsin_node.shards.folders import shard_folders
 
 
@@ -38,7 +38,7 @@ def check(file: Path) -> Checked:
     """Verifies every checksum and loads each state. Raises one of `backups.ERRORS`."""
     if not bundle.is_bundle(file) and not (plain := backups.check(file)).is_sharded:
         return Checked(plain)
-    survey = Survey.of(bundle.parts(file))
+    survey = BackupInventory.of(bundle.parts(file))
     parts = [each for _, each in sorted(survey.parts.items())]
     with file.open("rb") as source:
         sha256 = hashlib.file_digest(source, "sha256").hexdigest()

@@ -23,7 +23,7 @@ from tocsin_node.recovery import restore
 from tocsin_node.shards import folders
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.settle import copy_tables, settle
-from tocsin_node.shards.backup.survey import Settlement, Survey, load_part
+from tocsin_node.shards.backup.survey import BackupInventory, Settlement, load_part
 from tocsin_node.shards.copies import editions
 
 
@@ -37,7 +37,7 @@ class ShardedPlan:
     """
 
     start: restore.Plan
-    survey: Survey
+    survey: BackupInventory
     settlement: Settlement
     shards: Sequence[int]
     fingerprint: str
@@ -60,7 +60,7 @@ def plan(
     parts = bundle.parts(file)
     if (cluster_id := parts[0].store.cluster_id) != config.cluster_id:
         raise WrongDataDir(f"{file} belongs to cluster {cluster_id}, not to {config.cluster_id}")
-    survey = Survey.of(parts)
+    survey = BackupInventory.of(parts)
     _require_whole(file, survey.missing(), without)
     settlement = survey.settle(without)
     live = {each.id for each in settlement.shards.values() if each.state is not ShardState.REMOVED}
@@ -144,7 +144,7 @@ def _require_whole(file: Path, missing: Sequence[int], without: Collection[int])
         )
 
 
-def _as_one(file: Path, survey: Survey, without: Collection[int]) -> Snapshot:
+def _as_one(file: Path, survey: BackupInventory, without: Collection[int]) -> Snapshot:
     """One snapshot that represents all parts, where a restore needs an index and identity."""
     digest = hashlib.blake2b(repr(sorted(set(without))).encode())
     for _, summary in sorted(survey.parts.items()):

@@ -68,7 +68,7 @@ class Settlement:
 
 
 @dataclass
-class Survey:
+class BackupInventory:
     """What the parts hold together. Only one state is in memory at a time."""
 
     parts: dict[int, PartSummary] = field(default_factory=dict)
@@ -83,7 +83,7 @@ class Survey:
     _unplaced: set[str] = field(default_factory=set)  # with data at home, but no record
 
     @classmethod
-    def of(cls, parts: Sequence[Part]) -> Survey:
+    def of(cls, parts: Sequence[Part]) -> BackupInventory:
         """Verifies every checksum and loads every state. Raises one of `backups.ERRORS`."""
         survey = cls()
         for part in parts:

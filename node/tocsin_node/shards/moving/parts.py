@@ -15,7 +15,7 @@ from tocsin_node.shards.moving.announcer import Announcer
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.moving.service import MoveService
 from tocsin_node.shards.moving.site import NoAnswer
-from tocsin_node.shards.moving.survey import Survey
+from tocsin_node.shards.moving.survey import MoveReporter
 from tocsin_node.shards.procedures import Peers, Procedures
 from tocsin_node.shards.service import ShardService
 
@@ -28,7 +28,7 @@ def add_moves(
     site = _NodeSite(group, peers)
     group.leadership.add(Announcer(site))
     group.leadership.add(Driver(site))
-    Survey(group.replica, procedures)
+    MoveReporter(group.replica, procedures)
     moves = MoveService(group.replica, peers)
     service.implement("MoveNamespaces", moves.move)
     service.implement("ListMoves", moves.list_moves)

@@ -41,7 +41,7 @@ class _RunCounter(OccurrenceCounter):
         self.by_namespace[label] += count
 
 
-class Survey:
+class MoveReporter:
     def __init__(self, replica: Replica, procedures: Procedures) -> None:
         self._replica = replica
         procedures.add(TIED, self._tied)
