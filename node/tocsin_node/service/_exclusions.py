@@ -88,7 +88,7 @@ def excluded(
     return Excluded(f"excluded by {reasons}: moved to {shown}", allowed_s * SECOND_MS)
 
 
-def what_is_left(
+def all_excluded_warning(
     schedules: Sequence[Schedule],
     *,
     anchor_ms: int,

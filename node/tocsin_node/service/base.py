@@ -30,7 +30,7 @@ SETTLE_STEPS_MAX = 1_000  # per write; 87 steps settle a day of a job that is du
 _T = TypeVar("_T")
 
 # Rejections that mean a concurrent change came first. The write is then planned again.
-_MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
+_CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
 @dataclass(frozen=True)
@@ -98,7 +98,7 @@ class ServiceBase:
         is_current = False
         for attempt in range(REPLANS_MAX):
             if name:
-                await self._reach(name, context)
+                await self._replan_now(name, context)
             try:
                 decided = await settled(decide, self._replica, timeout=context.timeout_s())
             except RequestError:
@@ -109,13 +109,13 @@ class ServiceBase:
                 refused_now = machine.refusal(self._replica.state, decided)
                 if refused_now is not None and not is_current:
                     decided = None  # plan again after a read barrier
-                elif refused_now is not None and refused_now.reason not in _MOVED:
+                elif refused_now is not None and refused_now.reason not in _CONFLICTS:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):
                 try:
                     applied = await self._replica.execute(decided, timeout=context.timeout_s())
                 except Refused as refused:
-                    if refused.rejected.reason not in _MOVED or attempt + 1 == REPLANS_MAX:
+                    if refused.rejected.reason not in _CONFLICTS or attempt + 1 == REPLANS_MAX:
                         raise
                     continue
                 return applied.value
@@ -125,7 +125,7 @@ class ServiceBase:
             is_current = True
         raise RequestError("STALE_PLAN", "update conflicted with concurrent changes; retry")
 
-    async def _reach(self, name: str, context: CallContext) -> None:
+    async def _replan_now(self, name: str, context: CallContext) -> None:
         """Replans a job now, if a bulk operation has yet to reach it."""
         state = self._replica.state
         for _ in range(REPLANS_MAX):

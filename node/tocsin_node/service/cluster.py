@@ -58,7 +58,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
     def __init__(
         self,
         replica: Replica,
-        standing: LeaderStatus,
+        leadership: LeaderStatus,
         fitness: NodeFitness,
         tzdata: Tzdata,
         *,
@@ -68,7 +68,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._replica = replica
         self._fitness = fitness
         self._tzdata = tzdata
-        self._standing = standing
+        self._leadership = leadership
         self._folder = folder
         self._worker_count = worker_count
         self._backing_up = False
@@ -88,12 +88,12 @@ class ClusterService(MemberMethods, DiagnosticMethods):
     ) -> cluster_pb2.GetStatusResponse:
         replica, engine, state = self._replica, self._replica.engine, self._replica.state
         config = replica.config
-        members = self._members(self._standing.leader_id)
+        members = self._members(self._leadership.leader_id)
         up = sum(member.reachable and not member.learner for member in members)
         response = cluster_pb2.GetStatusResponse(
             cluster_id=config.cluster_id,
-            node_id=self._standing.node_id,
-            leader_id=self._standing.leader_id or "",
+            node_id=self._leadership.node_id,
+            leader_id=self._leadership.leader_id or "",
             term=engine.term,
             commit_index=engine.commit_index,
             applied_index=engine.applied_index,
@@ -111,14 +111,14 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             dead_letter_count=state.failed_count,
             tzdata_version=state.tzdata,
             warnings=limit_warnings(replica),
-            alarms=self._fitness.alarms(leads=self._standing.serves),
+            alarms=self._fitness.alarms(leads=self._leadership.serves),
         )
         if (restored := state.restored) is not None:
             proto = response.restored
             proto.index, proto.in_flight_count = restored.index, restored.in_flight_count
             proto.in_flight_runs.extend(restored.in_flight)
             _convert.put_time(proto.restore_time, restored.time_ms)
-        if self._standing.serves:
+        if self._leadership.serves:
             response.clock_source = replica.clock.source
             response.trusted_node = replica.clock.trusted_node
         elif state.base is not None:

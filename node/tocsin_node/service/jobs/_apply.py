@@ -158,7 +158,7 @@ class Reader:
         return shape
 
 
-class Applying:
+class ApplyCall:
     """One ApplyJobs call in progress."""
 
     def __init__(self, replica: Replica, request: RequestKey, *, timeout_s: float):
@@ -210,7 +210,7 @@ class Applying:
             for part, answer in zip(parts, outcomes, strict=True):
                 for (place, one), outcome in zip(part, answer, strict=True):
                     done[place] = outcome
-                    if outcome.refusal is not None and outcome.refusal.reason in _MOVED:
+                    if outcome.refusal is not None and outcome.refusal.reason in _CONFLICTS:
                         moved[place] = one
             open_ = moved
         return [done[place] for place in range(len(wanted))]
@@ -267,7 +267,9 @@ class Applying:
         self, command: Batch, part: _Part, refused: dict[int, RequestError]
     ) -> list[Outcome]:
         results: list[tuple[str, Result | None]]
-        if (said := _all_said(command)) and not self._replica.state.requests.find(command.request):
+        if (said := _outcomes_without_write(command)) and not self._replica.state.requests.find(
+            command.request
+        ):
             # Nothing is written, so a read barrier must confirm that the answer is current.
             await self._replica.engine.read_barrier(timeout=self._timeout_s)
             results = [(mark, None) for mark in said]
@@ -282,7 +284,7 @@ class Applying:
         ]
 
 
-def _all_said(command: Batch) -> list[str]:
+def _outcomes_without_write(command: Batch) -> list[str]:
     """The outcome of each job if the command needs no write; otherwise an empty list."""
     if isinstance(command, commands.CreateJobs):
         return []
@@ -291,7 +293,7 @@ def _all_said(command: Batch) -> list[str]:
 
 
 # Rejections that mean a concurrent change came first. The next round plans the job again.
-_MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
+_CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
 def _outcome(name: str, mark: str, result: Result | None, refused: RequestError | None) -> Outcome:

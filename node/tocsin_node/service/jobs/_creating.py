@@ -89,7 +89,7 @@ class Shapes:
         for one in wanted:
             number = places.get(id(one.shape))
             if number is None:
-                timing = self._begun(one, now_ms)
+                timing = self._first_timing(one, now_ms)
                 if timing is None:
                     return None
                 number = places[id(one.shape)] = len(found)
@@ -109,10 +109,10 @@ class Shapes:
             names,
             numbers if len(found) > 1 else [0],
             delays_ms,
-            _once([one.payload for one in wanted]),
+            _collapsed([one.payload for one in wanted]),
         )
 
-    def _begun(self, one: Wanted, now_ms: int) -> _Timing | None:
+    def _first_timing(self, one: Wanted, now_ms: int) -> _Timing | None:
         """The timing of a job, with the next time of jobs that are created now."""
         if has_links(one.shape):
             return None
@@ -143,6 +143,6 @@ class Shapes:
         return kept
 
 
-def _once(payloads: list[bytes]) -> list[bytes]:
+def _collapsed(payloads: list[bytes]) -> list[bytes]:
     """Collapses the list to one payload if all are equal."""
     return payloads[:1] if payloads.count(payloads[0]) == len(payloads) else payloads

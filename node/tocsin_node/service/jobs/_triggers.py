@@ -137,7 +137,9 @@ class Triggers(ServiceBase):
     ) -> job_pb2.TriggerJobsResponse:
         """Calls `_trigger` and converts the results at once, before a run can be evicted."""
         response = job_pb2.TriggerJobsResponse()
-        self._tell(response.results, await self._trigger(triggers, request_ids, fields, context))
+        self._add_results(
+            response.results, await self._trigger(triggers, request_ids, fields, context)
+        )
         return response
 
     async def StreamTriggers(  # noqa: N802
@@ -217,9 +219,9 @@ class Triggers(ServiceBase):
                 made = await self._trigger(triggers, ids, _fields(0, len(triggers)), context)
         except Exception as error:
             refusal = status.refusal_of(error) or status.internal(error, method="StreamTriggers")
-            self._tell(response.results, [refusal] * len(triggers))
+            self._add_results(response.results, [refusal] * len(triggers))
         else:
-            self._tell(response.results, made)
+            self._add_results(response.results, made)
         return response
 
     async def _trigger(
@@ -263,7 +265,7 @@ class Triggers(ServiceBase):
             list(open_.values()), timeout=context.timeout_s()
         )
         for (at, command), result in zip(open_.items(), results, strict=True):
-            made[at] = self._made(command, result)
+            made[at] = self._run_or_error(command, result)
         for at, result in zip(open_, results, strict=True) if tries > 1 else ():
             if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN:
                 again = [triggers[at]], [request_ids[at]], [fields[at]]
@@ -352,7 +354,7 @@ class Triggers(ServiceBase):
             faults.add("due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}")
         return 0, at_ms
 
-    def _made(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
+    def _run_or_error(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
         if isinstance(result, Rejected):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
@@ -363,7 +365,7 @@ class Triggers(ServiceBase):
             )
         return result.value
 
-    def _tell(self, results: Any, made: Iterable[Run | RequestError]) -> None:
+    def _add_results(self, results: Any, made: Iterable[Run | RequestError]) -> None:
         """Appends each trigger's run or error to the results of a response.
 
         Runs of one job that were created together differ only in name, and copying the previous

@@ -15,7 +15,7 @@ from tocsin_node.planning import windows
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import Fire, describe, preview, surprises
 from tocsin_node.service import _convert, status
-from tocsin_node.service._exclusions import excluded, what_is_left
+from tocsin_node.service._exclusions import all_excluded_warning, excluded
 from tocsin_node.service._pages import (
     Slices,
 )
@@ -106,7 +106,7 @@ class JobPreview(ServiceBase):
         if response.fires and all(fire.skipped for fire in response.fires):
             last_ms = response.fires[-1].time.ToMilliseconds()
             response.warnings.append(
-                what_is_left(
+                all_excluded_warning(
                     tried,
                     anchor_ms=anchor_ms,
                     names=exclusions,

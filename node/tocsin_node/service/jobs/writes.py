@@ -123,7 +123,7 @@ class JobWrites(ServiceBase):
                     )
                 return self._create(key, name, spec)
             _check_etag(job, etag)
-            if _asks_for(job.spec, spec):
+            if _is_unchanged(job.spec, spec):
                 return Known(self._updated(job, created=False, changed=False))
             self._validate(name, spec, job.spec)
             if request.validate_only:
@@ -171,11 +171,11 @@ class JobWrites(ServiceBase):
         await self._claim(((one.name, one.shape.queue) for one in jobs), context)
         for one in wanted if self._replica.state.wide_active else ():
             if isinstance(one, Wanted):
-                await self._reach(one.name, context)
+                await self._replan_now(one.name, context)
         namespaces = {namespace_of(one.name) for one in wanted if isinstance(one, Wanted)}
         namespace = namespaces.pop() if len(namespaces) == 1 else ""
         key = context.request_key(request.request_id, b"", self._replica.clock.now_ms(), namespace)
-        applying = _apply.Applying(self._replica, key, timeout_s=context.timeout_s())
+        applying = _apply.ApplyCall(self._replica, key, timeout_s=context.timeout_s())
         outcomes = await applying.apply(
             wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
         )
@@ -227,7 +227,7 @@ class JobWrites(ServiceBase):
             return self._create_alike(wanted)
         _check_etag(job, wanted.etag)
         spec = wanted.spec
-        if _asks_for(job.spec, spec):
+        if _is_unchanged(job.spec, spec):
             return None
         self._validate(wanted.name, spec, job.spec, in_batch=True)
         return self._update(_apply.NO_REQUEST, job, spec)
@@ -443,7 +443,7 @@ def _live(changed: object, name: str) -> Job:
     return cast("Job", changed)
 
 
-def _asks_for(stored: JobSpec, spec: JobSpec) -> bool:
+def _is_unchanged(stored: JobSpec, spec: JobSpec) -> bool:
     """Whether a stored definition equals a requested one, ignoring calendar and zone versions."""
     if stored.calendars or any(one.rules for one in stored.schedules):
         stored = replace(stored, calendars=(), schedules=tuple(map(bare, stored.schedules)))

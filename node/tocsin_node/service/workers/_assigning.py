@@ -116,17 +116,17 @@ def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assi
             continue
         if not in_columns:
             own = _column_values(spec), run.origin.due_time_ms
-            group = groups[own, spec.content_type, _said_of(run.origin, run.stage)]
+            group = groups[own, spec.content_type, _shared_fields(run.origin, run.stage)]
         elif (
             run.origin is not origin or run.stage is not stage or spec.content_type != content_type
         ):
             origin, stage, content_type = run.origin, run.stage, spec.content_type
-            group = groups[content_type, _said_of(origin, stage)]
+            group = groups[content_type, _shared_fields(origin, stage)]
         group.append(assigned)
     return groups.values()
 
 
-def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
+def _shared_fields(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
     lease = stage.lease
     assert lease is not None, "what is assigned has a lease"
     return (

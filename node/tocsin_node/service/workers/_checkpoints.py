@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 _Key = tuple[str, int]  # run and fencing token
 
 
-class _Open(NamedTuple):
+class _Pending(NamedTuple):
     seq: int  # of the frame that carried it
     lease: worker_pb2.Lease
     data: bytes
@@ -59,8 +59,8 @@ class Checkpoints:
         self._replica = replica
         self._send = send
         self._name = name
-        self._open: dict[_Key, _Open] = {}
-        self._came = asyncio.Event()
+        self._pending: dict[_Key, _Pending] = {}
+        self._queued = asyncio.Event()
         self._stopped = False
 
     def take(self, frame: worker_pb2.Checkpoints) -> None:
@@ -71,12 +71,12 @@ class Checkpoints:
         """
         for item in frame.items:
             key = item.lease.run, item.lease.fencing_token
-            self._open[key] = _Open(frame.seq, item.lease, item.data)
-        if len(self._open) > OPEN_MAX:
+            self._pending[key] = _Pending(frame.seq, item.lease, item.data)
+        if len(self._pending) > OPEN_MAX:
             raise RequestError(
                 "OVERLOADED", f"more than {OPEN_MAX} leases have pending checkpoints"
             )
-        self._came.set()
+        self._queued.set()
 
     def stop(self) -> None:
         """Stops proposing, because a newer session of the worker may have newer checkpoints."""
@@ -85,9 +85,9 @@ class Checkpoints:
     async def write(self) -> None:
         """Writes queued checkpoints, one batch at a time, until stopped or cancelled."""
         while True:
-            while not self._open:
-                self._came.clear()
-                await self._came.wait()
+            while not self._pending:
+                self._queued.clear()
+                await self._queued.wait()
             if self._stopped:
                 return
             await self._write_next()
@@ -102,34 +102,34 @@ class Checkpoints:
             log.info("could not confirm checkpoints from worker %s: %s", self._name(), error)
             # Requeue the batch, but keep any newer checkpoints. If the batch was applied after all,
             # later proposals still follow it in the log.
-            self._open = batch | self._open
+            self._pending = batch | self._pending
             await asyncio.sleep(RETRY_S)
-            self._refuse_those_over()
+            self._reject_ended()
         else:
             self._acknowledge(list(batch.values()), results)
 
-    def _next(self) -> dict[_Key, _Open]:
+    def _next(self) -> dict[_Key, _Pending]:
         """Removes and returns the oldest checkpoints that fit into one write."""
-        batch: dict[_Key, _Open] = {}
+        batch: dict[_Key, _Pending] = {}
         size_bytes = 0
-        for key, one in self._open.items():
+        for key, one in self._pending.items():
             if len(batch) >= WRITE_ITEMS_MAX or size_bytes >= WRITE_BYTES_MAX:
                 break
             batch[key] = one
             size_bytes += len(one.data)
         for key in batch:
-            del self._open[key]
+            del self._pending[key]
         return batch
 
-    def _refuse_those_over(self) -> None:
+    def _reject_ended(self) -> None:
         """Rejects the waiting checkpoints of leases that have ended, without using the log.
 
         Otherwise they would pile up for as long as the log accepts no writes.
         """
         runs = self._replica.state.runs
-        over: list[_Open] = []
+        over: list[_Pending] = []
         results: list[Result] = []
-        for (name, token), one in self._open.items():
+        for (name, token), one in self._pending.items():
             run = runs.get(name)
             if run is None:
                 results.append(Rejected(Reason.RUN_NOT_FOUND, f"no run {name}"))
@@ -140,10 +140,10 @@ class Checkpoints:
                 continue
             over.append(one)
         for one in over:
-            del self._open[one.lease.run, one.lease.fencing_token]
+            del self._pending[one.lease.run, one.lease.fencing_token]
         self._acknowledge(over, results)
 
-    def _acknowledge(self, written: list[_Open], results: list[Result]) -> None:
+    def _acknowledge(self, written: list[_Pending], results: list[Result]) -> None:
         answers: dict[int, worker_pb2.CheckpointAcks] = {}
         for one, result in zip(written, results, strict=True):
             acks = answers.setdefault(one.seq, worker_pb2.CheckpointAcks(seq=one.seq))

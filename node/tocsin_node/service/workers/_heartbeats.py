@@ -30,7 +30,7 @@ class Sender(Protocol):
     def fail(self, error: Exception, what: str) -> None: ...
 
 
-class _Heard(NamedTuple):
+class _Unanswered(NamedTuple):
     """A heartbeat that waits for confirmation of leadership, and which leases it renewed."""
 
     sender: Sender
@@ -48,7 +48,7 @@ class Heartbeats:
         self._replica = replica
         self._dispatcher = dispatcher
         self._leases = leases
-        self._waiting: list[_Heard] = []
+        self._waiting: list[_Unanswered] = []
         self._task: asyncio.Task[None] | None = None
 
     def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
@@ -63,7 +63,9 @@ class Heartbeats:
         for item, (run, _), kept in zip(items, named, renewed, strict=True):
             if kept and (item.progress or progress) and math.isfinite(item.progress):
                 progress[run] = min(max(item.progress, 0.0), 1.0)
-        self._waiting.append(_Heard(sender, instance_id, heartbeat.seq, leases, named, renewed))
+        self._waiting.append(
+            _Unanswered(sender, instance_id, heartbeat.seq, leases, named, renewed)
+        )
         if self._task is None or self._task.done():
             self._task = keep_running(self._run, "answering heartbeats")
 
@@ -93,7 +95,7 @@ class Heartbeats:
             if pause_ms := len(self._dispatcher.sessions) // SESSIONS_PER_PAUSE_MS:
                 await asyncio.sleep(min(pause_ms, PAUSE_MS_MAX) / 1_000)
 
-    def _answer(self, heard: _Heard) -> worker_pb2.HeartbeatAck:
+    def _answer(self, heard: _Unanswered) -> worker_pb2.HeartbeatAck:
         ack = worker_pb2.HeartbeatAck(seq=heard.seq)
         runs, holds = self._replica.state.runs, self._leases.holds
         for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
