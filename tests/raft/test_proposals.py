@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from tocsin_node.raft._proposals import (
+    ANSWER_DELAY_TURNS,
     CALL_GAP_S,
     CALL_PAUSE_S,
     HERD_BYTES,
     HERD_HOLD_S,
     HOLD_S,
-    LIGHT_TURNS,
     Proposals,
 )
 from tocsin_node.raft.options import RaftOptions
@@ -126,7 +126,7 @@ async def test_a_pause_that_was_cut_short_does_not_outlast_the_next() -> None:
 
 async def test_after_an_entry_of_a_herd_others_have_some_turns_of_the_loop() -> None:
     queue = Queue()
-    for command, turns in ((SMALL, 0), (LARGE, LIGHT_TURNS)):
+    for command, turns in ((SMALL, 0), (LARGE, ANSWER_DELAY_TURNS)):
         made = [
             queue.proposals.submit([command], len(command), term=1, reserved=True) for _ in range(3)
         ]

@@ -33,7 +33,7 @@ class RecordingCore:
     def commit_index(self) -> int:
         return self.committed
 
-    def can_go_on(self) -> bool:
+    def can_advance(self) -> bool:
         return True
 
     def match_index(self, node: Any) -> int | None:

@@ -139,7 +139,7 @@ async def write_past_snapshot(member: Any, at: int, numbers: range, size: int = 
     await write(member, numbers, size)
     number = numbers.stop
     # These writes keep the process busy, which would pause the snapshot for up to 30 seconds.
-    with mock.patch.object(_snapshots, "LONG_RESTS_MAX", 0):
+    with mock.patch.object(_snapshots, "BUSY_SLEEPS_MAX", 0):
         async with asyncio.timeout(DEADLINE_S):
             while not (snapshots(member) and snapshots(member)[-1] > at):
                 await write(member, range(number, number + 1), size)
@@ -449,17 +449,17 @@ async def test_nothing_is_applied_while_the_state_is_copied(new_cluster):
 
 
 @pytest.mark.parametrize(
-    ("busy_for", "awaited", "long_rests"),
-    [(0, False, 0), (3, False, 3), (10_000, False, _snapshots.LONG_RESTS_MAX), (10_000, True, 0)],
+    ("busy_for", "awaited", "busy_sleeps"),
+    [(0, False, 0), (3, False, 3), (10_000, False, _snapshots.BUSY_SLEEPS_MAX), (10_000, True, 0)],
 )
 def test_a_snapshot_waits_for_a_busy_node_unless_something_waits_for_it(
-    monkeypatch, busy_for, awaited, long_rests
+    monkeypatch, busy_for, awaited, busy_sleeps
 ):
     slept: list[float] = []
     busy = iter([True] * busy_for)
     monkeypatch.setattr(_snapshots, "WORK_S", 0.0)
-    monkeypatch.setattr(_snapshots._Others, "are_busy", lambda self: next(busy, False))
+    monkeypatch.setattr(_snapshots._OtherThreads, "are_busy", lambda self: next(busy, False))
     monkeypatch.setattr(_snapshots.time, "sleep", slept.append)
-    chunks = _snapshots._at_leisure(iter([b"a", b"b"]), lambda: not awaited)
+    chunks = _snapshots._throttled(iter([b"a", b"b"]), lambda: not awaited)
     assert list(chunks) == [b"a", b"b"]
-    assert slept.count(_snapshots.REST_MAX_S) == long_rests
+    assert slept.count(_snapshots.SLEEP_MAX_S) == busy_sleeps

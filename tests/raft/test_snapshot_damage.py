@@ -91,7 +91,7 @@ async def with_follower_that_needs_a_snapshot(new_cluster):
     leader = await cluster.leader()
     await write_past_snapshot(leader, 10, range(45))
     owner = leader.engine._snapshots
-    await cluster.until(lambda: not owner._busy and not owner._aside_count)
+    await cluster.until(lambda: not owner._busy and not owner._thread_tasks)
     disk = owner._store._disk = FaultyDisk()
     return cluster, leader, disk
 
@@ -105,7 +105,7 @@ async def test_a_leader_replaces_and_names_its_damaged_snapshot(new_cluster, cap
     await cluster.start("n3")
     await cluster.until(lambda: leader.fatal or cluster.members["n3"].values == leader.values)
     assert not leader.fatal
-    await cluster.until(lambda: not owner._busy and not owner._aside_count)
+    await cluster.until(lambda: not owner._busy and not owner._thread_tasks)
     assert owner.newest.at >= damaged.at
     for found in owner._store.load():
         assert list(owner._store.read(found))

@@ -141,7 +141,7 @@ async def ended(reader: asyncio.StreamReader) -> bytes:
 
 
 async def test_crossing_calls_leave_one_link(new_end, tls, monkeypatch):
-    monkeypatch.setattr("tocsin_node.raft.transport.LESSER_WAITS", 0)
+    monkeypatch.setattr("tocsin_node.raft.transport.DIAL_BACK_PERIODS", 0)
     one, two = (new_end(node, tls=tls[node], dials_all=True) for node in ("n1", "n2"))
     for count in range(1, 11):
         await new_end.until(lambda: one.linked("n2") and two.linked("n1"))

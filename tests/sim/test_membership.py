@@ -425,7 +425,7 @@ RULES = [
     (
         sole_voter_has_a_learner,
         Engine,
-        "_waits_alone",
+        "_awaits_own_sync",
         lambda waits, engine: not engine.members.peers and waits(engine),
         "durable on",
     ),

@@ -54,7 +54,7 @@ APPEND_BYTES_MAX = 8 * 1024 * 1024
 # Limit per peer and pass, so that a peer that is far behind does not delay the others.
 SEND_BYTES_PER_PASS = 512 * 1024
 # How long a new commit index waits for a batch that carries it, before it is sent by itself.
-TELL_COMMIT_S = 0.005
+COMMIT_NOTICE_DELAY_S = 0.005
 # Maximum committed entries that a follower leaves unapplied while its journal is syncing.
 APPLY_LATER_MAX = 16
 # Time limit for applying entries in one pass, because readers and peers wait meanwhile.
@@ -137,9 +137,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self.members = members
         self.configurations = configurations
         self._links = transport
-        self._untold = False
-        self._untold_since = 0.0
-        self._teller: asyncio.TimerHandle | None = None
+        self._commit_unsent = False
+        self._commit_unsent_since = 0.0
+        self._commit_timer: asyncio.TimerHandle | None = None
         self.rules = MessageRules(
             self, journal, hooks.on_progress, committed_at_start=guard.committed
         )
@@ -320,7 +320,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             return
         # The library counts these nodes for elections, commits and stepping down.
         self._SyncObj__otherNodes = set(self.members.voting_peers)
-        for node in self.members.acquaintances():
+        for node in self.members.other_known_nodes():
             if node not in self.members.peers:
                 self._SyncObj__raftMatchIndex.pop(node, None)
                 self.rules.forget(node)
@@ -480,7 +480,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Asks a peer, which must hold the whole log, to start an election at once."""
         self.send(node, {"type": "timeout_now", "term": self.current_term()})
 
-    def can_go_on(self) -> bool:
+    def can_advance(self) -> bool:
         """Whether this leader can advance its commit index or has entries to send."""
         if not self.is_leader():
             return False
@@ -490,7 +490,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def has_work(self) -> bool:
         """Whether a pass would find something to commit, to send or to apply."""
-        return self.applied_index() < self.commit_index() or self.can_go_on()
+        return self.applied_index() < self.commit_index() or self.can_advance()
 
     def time_to_deadline(self) -> float:
         """Seconds until a heartbeat or an election is due; 0 while no leader is known."""
@@ -549,12 +549,14 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             return False
         applied = self._apply_entries()
         appended = self._hooks.append_batch()
-        if applied and not appended and not self._untold and self.is_leader():
+        if applied and not appended and not self._commit_unsent and self.is_leader():
             # Delay announcing the commit: a new batch often follows, and one message carries both.
-            self._untold = True
-            self._untold_since = self._links.loop.time()
-            if self._teller is None:
-                self._teller = self._links.loop.call_later(TELL_COMMIT_S, self._tell_commit)
+            self._commit_unsent = True
+            self._commit_unsent_since = self._links.loop.time()
+            if self._commit_timer is None:
+                self._commit_timer = self._links.loop.call_later(
+                    COMMIT_NOTICE_DELAY_S, self._send_commit
+                )
         return appended or self.has_backlog()
 
     def _apply_entries(self) -> bool:
@@ -573,13 +575,16 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._journal.evict(self.applied_index())
         return self.applied_index() >= first
 
-    def _tell_commit(self) -> None:
-        self._teller = None
-        if self._untold and self._links.loop.time() < self._untold_since + TELL_COMMIT_S:
+    def _send_commit(self) -> None:
+        self._commit_timer = None
+        if (
+            self._commit_unsent
+            and self._links.loop.time() < self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
+        ):
             # A batch announced the commit that set this timer, and a later commit is pending.
-            until = self._untold_since + TELL_COMMIT_S
-            self._teller = self._links.loop.call_at(until, self._tell_commit)
-        elif self._untold:
+            until = self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
+            self._commit_timer = self._links.loop.call_at(until, self._send_commit)
+        elif self._commit_unsent:
             self._SyncObj__newAppendEntriesTime = 0.0
             self._hooks.on_progress()
 
@@ -603,7 +608,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return bool(self._SyncObj__transferInProgress) or self._prevote.may_stand()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        self._untold = False
+        self._commit_unsent = False
         self._SyncObj__newAppendEntriesTime = self.now() + self.conf.appendEntriesPeriod
         for node in self.members.peers:
             if self.is_connected(node):

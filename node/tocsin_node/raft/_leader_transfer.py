@@ -24,7 +24,7 @@ HANDOVER_TIMEOUT_S = 1.0
 # How long an unfit leader that found no successor waits before it tries again.
 HANDOVER_RETRY_S = 5.0
 # An automatic transfer blocks proposals, so it needs a successor at most this many entries behind.
-HEIR_LACKS_MAX = 1_000
+SUCCESSOR_LAG_MAX = 1_000
 SLOW_WARNING_PERIOD_S = 60.0
 
 _OBSTACLES = {
@@ -54,7 +54,7 @@ class Member(Protocol):
     def fitness(self) -> Fitness: ...
 
 
-class Handover:
+class LeaderTransfer:
     """Transfers this node's leadership to another member.
 
     Args:
@@ -82,15 +82,15 @@ class Handover:
         self._turn = turn
         self._not_leader = not_leader
         self._resume = resume
-        self._leaving: asyncio.Task[None] | None = None
+        self._automatic: asyncio.Task[None] | None = None
         self._stays_unfit: tuple[str, ...] = ()
         self._slow_disk = SlowDiskDetector(core.rules.peers_ahead)
         self._next_slow_warning_s = 0.0
         self.under_way = False  # no batch of proposals is appended while this is set
 
     def close(self) -> None:
-        if self._leaving is not None:
-            self._leaving.cancel()
+        if self._automatic is not None:
+            self._automatic.cancel()
 
     async def transfer(self, target: str | None, timeout: float) -> str:
         """Implements `Engine.transfer`. This node must be the serving leader."""
@@ -115,7 +115,7 @@ class Handover:
 
     async def _hand_over(self, target: str | None, deadline: float) -> str:
         member, term = self._member, self._member.term
-        heir = None
+        successor = None
         blocked = (
             TransferReason.NO_TARGET if target is None else TransferReason.TARGET_NOT_REACHABLE
         )
@@ -123,14 +123,14 @@ class Handover:
             async with asyncio.timeout_at(deadline):
                 # The round gets a later deadline, so that the timeout above expires first.
                 round_ = await self._confirm(deadline - asyncio.get_running_loop().time() + 1)
-                while heir is None:
+                while successor is None:
                     if member.term != term or not member.is_serving:
                         raise self._not_leader()
-                    heir, blocked = self._find_heir(target, round_)
-                    if heir is None:
+                    successor, blocked = self._find_successor(target, round_)
+                    if successor is None:
                         await self._turn()
-                logger.info("%s: handing over to node %s", member.node_id, heir.id)
-                self._core.hand_over_to(heir)
+                logger.info("%s: handing over to node %s", member.node_id, successor.id)
+                self._core.hand_over_to(successor)
                 blocked = TransferReason.NOT_TAKEN_OVER
                 while member.leader_id in (None, member.node_id):
                     await self._turn()
@@ -143,7 +143,9 @@ class Handover:
             raise TransferFailed(TransferReason.NOT_TAKEN_OVER, f"node {leader_id} leads instead")
         return leader_id
 
-    def _find_heir(self, target: str | None, round_: int) -> tuple[PeerNode | None, TransferReason]:
+    def _find_successor(
+        self, target: str | None, round_: int
+    ) -> tuple[PeerNode | None, TransferReason]:
         """Returns a peer that can take over at once, or None and the reason why none can."""
         core = self._core
         busy = self._proposals.in_flight is not None
@@ -170,15 +172,15 @@ class Handover:
         if (
             not self._member.is_serving
             or not self._core.members.voting_peers
-            or self._leaving is not None
+            or self._automatic is not None
         ):
             return
         fitness = self._member.fitness()
         if fitness.fit:
             self._stays_unfit = ()
-        elif any(map(self._is_heir, self._core.members.voting_peers)):
-            leave = self._leave_to_another(fitness.reasons, None, HANDOVER_TIMEOUT_S)
-            self._leaving = spawn(leave, "handing over leadership")
+        elif any(map(self._can_take_over, self._core.members.voting_peers)):
+            leave = self._transfer_automatically(fitness.reasons, None, HANDOVER_TIMEOUT_S)
+            self._automatic = spawn(leave, "handing over leadership")
         elif fitness.reasons != self._stays_unfit:
             self._stays_unfit = fitness.reasons
             logger.error(
@@ -192,7 +194,7 @@ class Handover:
         With fewer fast nodes, the election and every commit would still wait for a slow disk.
         """
         member, now_s = self._member, self._core.now()
-        if not member.is_serving or self._leaving is not None:
+        if not member.is_serving or self._automatic is not None:
             self._slow_disk.reset()
             return
         slow = self._slow_disk.observe(
@@ -202,7 +204,7 @@ class Handover:
             return
         reason = f"its disk takes {slow.sync_s:.1f} s per sync"
         faster = [node for node in self._core.members.voting_peers if node.id in slow.faster]
-        target = next(filter(self._is_heir, faster), None)
+        target = next(filter(self._can_take_over, faster), None)
         if target is not None and len(faster) >= self._core.members.quorum:
             if slow.stuck:
                 logger.error(
@@ -214,8 +216,8 @@ class Handover:
                 return
             # The entry in flight, the new term, the vote and its watermark each take a sync.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
-            leave = self._leave_to_another([reason], target.id, timeout)
-            self._leaving = spawn(leave, "handing over leadership")
+            leave = self._transfer_automatically([reason], target.id, timeout)
+            self._automatic = spawn(leave, "handing over leadership")
         elif now_s >= self._next_slow_warning_s:
             self._next_slow_warning_s = now_s + SLOW_WARNING_PERIOD_S
             logger.warning(
@@ -223,24 +225,28 @@ class Handover:
                 member.node_id, reason,
             )  # fmt: skip
 
-    def _is_heir(self, node: PeerNode) -> bool:
+    def _can_take_over(self, node: PeerNode) -> bool:
         """Whether a peer is fit, has a vote, and is close enough to catch up quickly."""
         core = self._core
         lacks = self._member.last_index - (core.match_index(node) or 0)
-        if not core.is_connected(node) or not core.rejoin.has_vote(node) or lacks > HEIR_LACKS_MAX:
+        if (
+            not core.is_connected(node)
+            or not core.rejoin.has_vote(node)
+            or lacks > SUCCESSOR_LAG_MAX
+        ):
             return False
         if core.clocks is None:
             return True
         told = core.clocks.of(node)
         return told is not None and told.fit and not core.is_doubted(node)
 
-    async def _leave_to_another(
+    async def _transfer_automatically(
         self, reasons: Sequence[str], target: str | None, timeout: float
     ) -> None:
         node_id, why = self._member.node_id, ", ".join(reasons)
         try:
-            heir = await self.transfer(target, timeout)
-            logger.warning("%s transferred leadership to %s: %s", node_id, heir, why)
+            successor = await self.transfer(target, timeout)
+            logger.warning("%s transferred leadership to %s: %s", node_id, successor, why)
         except RaftError as error:
             # Remain leader, and pause before the next attempt.
             logger.warning(
@@ -248,4 +254,4 @@ class Handover:
             )
             await asyncio.sleep(HANDOVER_RETRY_S)
         finally:
-            self._leaving = None
+            self._automatic = None

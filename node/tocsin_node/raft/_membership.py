@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 
 from tocsin_node.raft._core import RaftCore
-from tocsin_node.raft._leader_transfer import Handover
+from tocsin_node.raft._leader_transfer import LeaderTransfer
 from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import (
     ChangeReason,
@@ -47,7 +47,7 @@ class MembershipChanges:
     def __init__(
         self,
         core: RaftCore,
-        handover: Handover,
+        leader_transfer: LeaderTransfer,
         *,
         answer_s: float,
         confirm: Callable[[float], Awaitable[int]],
@@ -56,7 +56,7 @@ class MembershipChanges:
     ) -> None:
         self._core = core
         self._members = core.members
-        self._handover = handover
+        self._leader_transfer = leader_transfer
         self._answer_s = answer_s
         self._confirm = confirm
         self._turn = turn
@@ -153,13 +153,13 @@ class MembershipChanges:
         return (
             self._core.own_term_applied()
             and self._core.applied_index() >= self._members.configuration.index
-            and not self._handover.under_way
+            and not self._leader_transfer.under_way
         )
 
     async def _hand_over_if_removed(self, new: Configuration) -> None:
         # The library always counts the leader's own copy.
         if self._members.own.id not in new.voters:
-            await self._handover.transfer(None, HANDOVER_TIMEOUT_S)
+            await self._leader_transfer.transfer(None, HANDOVER_TIMEOUT_S)
             raise self._not_leader()
 
     def _risk(self, old: Configuration, new: Configuration, round_: int, stored: int) -> str:

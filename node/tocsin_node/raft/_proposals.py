@@ -25,7 +25,7 @@ HERD_HOLD_S = 0.016
 HERD_BYTES = 12 * 1024
 # Event loop iterations between applying a herd batch and waking its proposers, who then do a lot of
 # work. An API request that arrived during the apply needs this many iterations to be read.
-LIGHT_TURNS = 5
+ANSWER_DELAY_TURNS = 5
 # gRPC needs about six loop iterations to accept a call, so calls queue up when iterations are long.
 # A herd therefore pauses after each entry while calls arrive at most this far apart.
 CALL_GAP_S = 0.003
@@ -76,7 +76,7 @@ class Batch:
     ops: int
     units: list[Unit]
 
-    def is_of_herd(self) -> bool:
+    def is_herd(self) -> bool:
         own = [unit.size_bytes for unit in self.units if unit.proposal.reserved]
         return len(own) > 1 and sum(own) >= HERD_BYTES
 
@@ -230,11 +230,11 @@ class Proposals:
             self._hold_timer.cancel()
             self._hold_timer = None
         self._last_batch_ops = batch.ops
-        self._is_herd = batch.is_of_herd()
+        self._is_herd = batch.is_herd()
         if self._is_herd and self.call_arrived:
             self._pause(self._loop.time() + CALL_PAUSE_S)
         else:
-            self._answer(LIGHT_TURNS if self._is_herd else 0)
+            self._answer(ANSWER_DELAY_TURNS if self._is_herd else 0)
         hold_s = HERD_HOLD_S if self._is_herd else HOLD_S
         self._hold_until = self._loop.time() + hold_s if batch.ops > 1 else 0.0
 
@@ -246,7 +246,7 @@ class Proposals:
             self._pause_timer = self._loop.call_at(now + CALL_GAP_S, lambda: self._pause(until))
         else:
             self._pause_timer = None
-            self._answer(LIGHT_TURNS)
+            self._answer(ANSWER_DELAY_TURNS)
             self._kick()
 
     def _answer(self, turns: int) -> None:

@@ -30,7 +30,7 @@ from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
 # Interval for repeating the ready message, or a round that not all members have answered.
-AGAIN_S = 0.25
+RETRY_S = 0.25
 
 logger = logging.getLogger(__name__)
 
@@ -96,7 +96,7 @@ class Rejoin:
         self._admissions: dict[str, _Admission] = {}
         self._ready: set[str] = set()  # rejoining peers that are linked to every member
         members.listeners.append(self._restart_admissions)
-        self._said_ready_at = 0.0
+        self._ready_sent_at = 0.0
 
     def has_vote(self, node: Any) -> bool:
         """Whether a peer's acks and votes count: True unless its hello said it is rejoining."""
@@ -141,19 +141,19 @@ class Rejoin:
     def pump(self) -> None:
         """Runs in every pass: requests this node's readmission, and advances that of its peers."""
         if self.rejoining:
-            self._say_ready()
+            self._send_ready()
         for node in self._members.peers:
             if node.id in self._match:
                 self._pump(node)
 
-    def _say_ready(self) -> None:
+    def _send_ready(self) -> None:
         core = self._core
         leader = next((peer for peer in self._members.peers if peer.id == core.leader_id()), None)
-        if leader is None or core.now() - self._said_ready_at < AGAIN_S:
+        if leader is None or core.now() - self._ready_sent_at < RETRY_S:
             return
         index = self._members.configuration.index
         if self._is_settled(index) and all(map(core.is_connected, self._members.peers)):
-            self._said_ready_at = core.now()
+            self._ready_sent_at = core.now()
             ready = {"type": "rejoin_ready", "term": core.current_term(), "configuration": index}
             core.send(leader, ready)
 
@@ -174,7 +174,7 @@ class Rejoin:
             admission = _Admission(core.current_term(), self._rounds.begun + 1, core.now())
             self._admissions[node.id] = admission
             self._ask()
-        elif admission.target is None and core.now() - admission.asked_at > AGAIN_S:
+        elif admission.target is None and core.now() - admission.asked_at > RETRY_S:
             admission.asked_at = core.now()
             self._ask()
         if admission.target is None and self._all_answered(node, admission.round):
@@ -211,7 +211,7 @@ class Rejoin:
         self.rejoining = False
         logger.warning("this node has caught up to entry %d and can vote again", message["index"])
         self._on_admitted()
-        for peer in self._members.acquaintances():
+        for peer in self._members.other_known_nodes():
             core.send(peer, {"type": "votes_again"})
 
 

@@ -49,16 +49,15 @@ CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * CHUNK_BYTES
 # After this long without progress, a transfer resumes from the last acknowledged offset.
 RESEND_S = 2.0
-# The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for RESTS times the
-# elapsed time. The event loop needs the GIL, and all nodes on a machine take their snapshots at
-# once.
+# The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for SLEEP_FACTOR times
+# as long. The event loop needs the GIL, and all nodes on a machine take their snapshots at once.
 WORK_S = 0.0005
-RESTS = 3
-RESTS_AWAITED = 1  # replaces RESTS when a backup, a follower or the next checkpoint is waiting
-REST_MAX_S = 0.2
-# While the process is busy, a snapshot sleeps for REST_MAX_S up to this many more times. Delay is
+SLEEP_FACTOR = 3
+SLEEP_FACTOR_URGENT = 1  # while a backup, a follower or the next checkpoint is waiting
+SLEEP_MAX_S = 0.2
+# While the process is busy, a snapshot sleeps for SLEEP_MAX_S up to this many more times. Delay is
 # safe because the log is complete, and most herds end within these 30 seconds.
-LONG_RESTS_MAX = 150
+BUSY_SLEEPS_MAX = 150
 BUSY_SHARE = 0.15  # the share of one core above which the other threads count as busy
 # A node that has more committed entries than this to apply postpones encoding a snapshot.
 BEHIND_MAX = 100
@@ -153,10 +152,10 @@ class Snapshots:
         self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
         self._verifying = False
         self._replacing = False  # a discarded file is still in the folder
-        self._aside_count = 0  # tasks running or queued in the snapshot thread
+        self._thread_tasks = 0  # tasks running or queued in the snapshot thread
         # captures in progress
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()
-        self._put_off: tuple[Base, Captured] | None = None  # to write once this node has caught up
+        self._postponed: tuple[Base, Captured] | None = None  # to write after catching up
         self._transfers: dict[Any, _Transfer] = {}
         self._incoming: Incoming | None = None
         self._incoming_base: Base | None = None
@@ -187,7 +186,7 @@ class Snapshots:
 
     def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
-        if self._put_off is not None:
+        if self._postponed is not None:
             self._write()  # A whole checkpoint interval has passed, so stop postponing it.
         self._overdue = self._busy
         if self._busy:
@@ -216,13 +215,13 @@ class Snapshots:
         """Whether the state must stay as it is, because it is being copied."""
         return bool(self._copies)
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Copies the next part of the state, and writes a postponed snapshot after catching up.
 
         Writing is postponed because after a restart every node would be encoding a snapshot while
         none can serve yet.
         """
-        if self._put_off is not None and not self._is_behind():
+        if self._postponed is not None and not self._is_behind():
             self._write()
         if self._copies:
             captured, future = self._copies[0]
@@ -232,7 +231,7 @@ class Snapshots:
                     future.set_result(captured)
 
     def _copied(self, base: Base, future: asyncio.Future[Captured]) -> None:
-        self._put_off = (base, future.result())
+        self._postponed = (base, future.result())
         if not self._is_behind():
             self._write()
 
@@ -240,11 +239,11 @@ class Snapshots:
         return self._core.commit_index() - self._core.applied_index() > BEHIND_MAX
 
     def _write(self) -> None:
-        assert self._put_off is not None, "there is nothing to write"
-        (base, captured), self._put_off = self._put_off, None
+        assert self._postponed is not None, "there is nothing to write"
+        (base, captured), self._postponed = self._postponed, None
         logger.info("%s: writing a snapshot at entry %d", self._id, base.at)
-        chunks = _at_leisure(self._until_closed(captured.chunks()), self._may_rest)
-        written = self._aside(
+        chunks = _throttled(self._until_closed(captured.chunks()), self._may_slow_down)
+        written = self._in_thread(
             partial(self._store.write, base, chunks, configuration=self._configuration)
         )
         written.add_done_callback(partial(self._guard, self._written))
@@ -263,12 +262,12 @@ class Snapshots:
         logger.info(
             "%s: snapshot at entry %d, %d bytes", self._id, snapshot.at, snapshot.size_bytes
         )
-        self._take_over(snapshot)
+        self._keep(snapshot)
         self._note_digest(self._id, snapshot.at, snapshot.digest)
         for peer in self._members.peers:
-            self._tell_digest(peer, snapshot.at, snapshot.digest, answer=True)
+            self._send_digest(peer, snapshot.at, snapshot.digest, answer=True)
 
-    def _take_over(self, snapshot: Snapshot) -> None:
+    def _keep(self, snapshot: Snapshot) -> None:
         others = [kept for kept in self._kept if kept.at != snapshot.at]
         self._kept = sorted([snapshot, *others], key=lambda kept: kept.at, reverse=True)[:KEPT]
         oldest = self._kept[-1].at
@@ -286,7 +285,7 @@ class Snapshots:
                 self._disk.remove(path)
             self._store.forget(keep)
 
-        self._aside(remove).add_done_callback(partial(self._guard, _result))
+        self._in_thread(remove).add_done_callback(partial(self._guard, _result))
 
     async def backup(self, path: Path) -> Snapshot:
         """Writes the current state to a backup file. Checkpoints continue meanwhile."""
@@ -295,30 +294,32 @@ class Snapshots:
         if term is None:
             raise AssertionError(f"the log does not know entry {index}, which was applied last")
         captured, base = await self._capture(), Base(index, term)
-        chunks = _at_leisure(self._until_closed(captured.chunks()), lambda: False)
-        snapshot: Snapshot = await self._aside(lambda: self._store.write(base, chunks, path=path))
-        await self._aside(partial(self._verify, snapshot))
+        chunks = _throttled(self._until_closed(captured.chunks()), lambda: False)
+        snapshot: Snapshot = await self._in_thread(
+            lambda: self._store.write(base, chunks, path=path)
+        )
+        await self._in_thread(partial(self._verify, snapshot))
         return snapshot
 
     def _verify(self, snapshot: Snapshot) -> None:
         deque(self._until_closed(self._store.verify(snapshot)), maxlen=0)
 
-    def _aside(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
+    def _in_thread(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
         """Queues a function for the snapshot thread, which runs them in order."""
-        self._aside_count += 1
+        self._thread_tasks += 1
         future = self._run(function)
-        future.add_done_callback(self._done_aside)
+        future.add_done_callback(self._thread_task_done)
         return future
 
-    def _done_aside(self, future: asyncio.Future[Any]) -> None:
-        self._aside_count -= 1
+    def _thread_task_done(self, future: asyncio.Future[Any]) -> None:
+        self._thread_tasks -= 1
 
-    def _may_rest(self) -> bool:
+    def _may_slow_down(self) -> bool:
         """Whether the snapshot thread may slow down, because nothing is waiting for it.
 
         The log grows and the captured state stays in memory, so an overdue one is not deferred.
         """
-        return self._aside_count <= 1 and not (self._closed or self._overdue)
+        return self._thread_tasks <= 1 and not (self._closed or self._overdue)
 
     # Digests.
 
@@ -326,8 +327,8 @@ class Snapshots:
         copied = self._capture()
 
         async def digest() -> bytes:
-            chunks = _at_leisure(self._until_closed((await copied).chunks()), lambda: False)
-            found: bytes = await self._aside(partial(_hash, chunks))
+            chunks = _throttled(self._until_closed((await copied).chunks()), lambda: False)
+            found: bytes = await self._in_thread(partial(_hash, chunks))
             return found
 
         return spawn(digest(), "hashing the state", expected=(SnapshotFailed,))
@@ -345,9 +346,9 @@ class Snapshots:
             self.comparison.note_peer_checkpoint(index)
         own = self._digests.get(index, {}).get(self._id)
         if message["answer"] and own is not None:
-            self._tell_digest(node, index, own, answer=False)
+            self._send_digest(node, index, own, answer=False)
 
-    def _tell_digest(self, node: Any, index: int, digest: bytes, *, answer: bool) -> None:
+    def _send_digest(self, node: Any, index: int, digest: bytes, *, answer: bool) -> None:
         form = self._hooks.form
         self._core.send(
             node,
@@ -484,7 +485,7 @@ class Snapshots:
     def _suspect(self, snapshot: Snapshot) -> None:
         if not self._verifying:
             self._verifying = True
-            future = self._aside(partial(self._verify, snapshot))
+            future = self._in_thread(partial(self._verify, snapshot))
             future.add_done_callback(partial(self._guard, partial(self._verified, snapshot)))
 
     def _verified(self, snapshot: Snapshot, future: asyncio.Future[None]) -> None:
@@ -579,7 +580,7 @@ class Snapshots:
         incoming.add(message["offset"], message["data"])
         if incoming.complete:
             self._installing = True
-            future = self._aside(partial(self._build, incoming, base))
+            future = self._in_thread(partial(self._build, incoming, base))
             future.add_done_callback(partial(self._guard, self._built))
 
     def _build(self, incoming: Incoming, base: Base) -> tuple[Snapshot, Callable[[], None]]:
@@ -603,7 +604,7 @@ class Snapshots:
             self._kept = [snapshot]
             self._remove(segments, self._kept)
         else:
-            self._take_over(snapshot)
+            self._keep(snapshot)
         self._core.install(snapshot.at)
         self._configurations.load(snapshot)
         use()
@@ -646,21 +647,26 @@ class Snapshots:
             self._on_fatal(error)
 
 
-def _at_leisure(chunks: Iterator[bytes], may_rest: Callable[[], bool]) -> Iterator[bytes]:
+def _throttled(chunks: Iterator[bytes], may_slow_down: Callable[[], bool]) -> Iterator[bytes]:
     """Yields the chunks, sleeping between them so that other threads get the GIL."""
-    began, others, long_rests = time.monotonic(), _Others(), 0
+    began, others, busy_sleeps = time.monotonic(), _OtherThreads(), 0
     for chunk in chunks:
         yield chunk
         worked_s = time.monotonic() - began
         if worked_s >= WORK_S:
-            time.sleep(min(REST_MAX_S, (RESTS if may_rest() else RESTS_AWAITED) * worked_s))
-            while long_rests < LONG_RESTS_MAX and may_rest() and others.are_busy():
-                time.sleep(REST_MAX_S)
-                long_rests += 1
+            time.sleep(
+                min(
+                    SLEEP_MAX_S,
+                    (SLEEP_FACTOR if may_slow_down() else SLEEP_FACTOR_URGENT) * worked_s,
+                )
+            )
+            while busy_sleeps < BUSY_SLEEPS_MAX and may_slow_down() and others.are_busy():
+                time.sleep(SLEEP_MAX_S)
+                busy_sleeps += 1
             began = time.monotonic()
 
 
-class _Others:
+class _OtherThreads:
     """Measures the CPU use of this process, excluding the calling thread."""
 
     def __init__(self) -> None:
@@ -669,9 +675,9 @@ class _Others:
         self._busy = False
 
     def are_busy(self) -> bool:
-        """Whether the other threads were busy in the last interval of at least `REST_MAX_S`."""
+        """Whether the other threads were busy in the last interval of at least `SLEEP_MAX_S`."""
         now = time.monotonic()
-        if now - self._since >= REST_MAX_S:
+        if now - self._since >= SLEEP_MAX_S:
             used_s = self._cpu_s()
             self._busy = used_s - self._used_s > BUSY_SHARE * (now - self._since)
             self._since, self._used_s = now, used_s

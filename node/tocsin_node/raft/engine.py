@@ -25,7 +25,7 @@ from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import REGULAR, RaftCore
 from tocsin_node.raft._deadlines import Deadlines
 from tocsin_node.raft._founding import Founding
-from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, Handover
+from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, LeaderTransfer
 from tocsin_node.raft._membership import MembershipChanges
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
@@ -64,7 +64,7 @@ from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role, StateDigest
 from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
-from tocsin_node.raft.storage.disk_monitor import DiskCare
+from tocsin_node.raft.storage.disk_monitor import DiskMonitor
 from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks
 from tocsin_node.raft.storage.syncer import ProcessSyncer, Syncer
@@ -120,7 +120,7 @@ SLEEP_MAX_S = 0.250
 STALL_S = 0.150
 DISK_CHECK_S = 1.0
 # How often a node logs its backlog while it has over CATCH_UP_ENTRIES entries to apply.
-CATCH_UP_SAY_S = 2.0
+CATCH_UP_LOG_PERIOD_S = 2.0
 CATCH_UP_ENTRIES = 10_000
 # A silent link is closed after this long, or after four election timeouts if that is longer.
 SILENCE_S = 4.0
@@ -212,10 +212,10 @@ class Engine:
         self._new_links = new_links
 
         self._syncer: Syncer | None = None
-        self._disk_care: DiskCare | None = None
+        self._disk_monitor: DiskMonitor | None = None
         self._disk_checked = 0.0
-        self._caught_up_said = 0.0
-        self._handover: Handover | None = None
+        self._backlog_logged_at = 0.0
+        self._leader_transfer: LeaderTransfer | None = None
         self._membership: MembershipChanges | None = None
         self._snapshots: Snapshots | None = None
         self._folder: DataDir | None = None
@@ -272,7 +272,7 @@ class Engine:
             self._guard = RollbackGuard(self._id, self._folder, self._journal)
             configurations = ConfigurationLog(self.members, self._journal, self.forbid_downgrade)
             configurations.load(kept[0] if kept else None)
-            self._disk_care = DiskCare(
+            self._disk_monitor = DiskMonitor(
                 self._id,
                 reserve=storage.reserve,
                 journal=self._journal,
@@ -314,7 +314,7 @@ class Engine:
                 rejoining=self._folder.rejoining,
             )
             self._snapshots = self._start_snapshots(self._core, self._journal, kept)
-            self._handover = Handover(
+            self._leader_transfer = LeaderTransfer(
                 self,
                 core=self._core,
                 proposals=self._proposals,
@@ -325,7 +325,7 @@ class Engine:
             )
             self._membership = MembershipChanges(
                 self._core,
-                self._handover,
+                self._leader_transfer,
                 answer_s=self._options.election_timeout_ms[1] / 1000,
                 confirm=self._round,
                 turn=self._turn,
@@ -485,8 +485,8 @@ class Engine:
             TransferFailed: this node still leads, unless the reason is NOT_TAKEN_OVER.
         """
         self._check_serving()
-        assert self._handover is not None, "a serving engine has started"
-        return await self._handover.transfer(target, timeout)
+        assert self._leader_transfer is not None, "a serving engine has started"
+        return await self._leader_transfer.transfer(target, timeout)
 
     @property
     def membership(self) -> MembershipChanges:
@@ -631,7 +631,7 @@ class Engine:
     @property
     def disk_low(self) -> bool:
         """Whether the disk is down to its reserve, so that only reserved proposals are taken."""
-        return self._disk_care is not None and self._disk_care.low
+        return self._disk_monitor is not None and self._disk_monitor.low
 
     def fitness(self) -> Fitness:
         """Why this node should not lead, if there is a reason. Peers receive it too."""
@@ -700,8 +700,8 @@ class Engine:
         # fails the proposals queued for that term before any of them enters the log.
         if self._announced_term is None or not self._running:
             self._check_serving()
-        if self._disk_care is not None:
-            self._disk_care.check_space(reserved=reserved)
+        if self._disk_monitor is not None:
+            self._disk_monitor.check_space(reserved=reserved)
         term = self._announced_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
@@ -717,17 +717,17 @@ class Engine:
         self._timer = None
         if self._loop.time() - self._disk_checked > DISK_CHECK_S:
             self._disk_checked = self._loop.time()
-            if self._disk_care is not None:
-                self._disk_care.check()
-            if self._handover is not None:
-                self._handover.check_fitness()
+            if self._disk_monitor is not None:
+                self._disk_monitor.check()
+            if self._leader_transfer is not None:
+                self._leader_transfer.check_fitness()
             if self._core is not None:
                 self._core.share_progress()
-            self._say_catching_up()
+            self._log_backlog()
         if self._core is not None and self._core.clocks is not None:
             self._core.clocks.tick()
-        if self._handover is not None and self._journal is not None:
-            self._handover.check_disk_speed(self._journal.durable_index)
+        if self._leader_transfer is not None and self._journal is not None:
+            self._leader_transfer.check_disk_speed(self._journal.durable_index)
         if self._snapshots is not None and self._core is not None:
             self._snapshots.prune_transfers(self._core.needs_snapshot)
         if self._membership is not None:
@@ -756,11 +756,11 @@ class Engine:
             if not self._is_running():
                 return  # One of those messages stopped the engine.
             self._flush()
-            if self._waits_alone():
+            if self._awaits_own_sync():
                 return
             self._core.doTick(0)
             if self._snapshots is not None:
-                self._snapshots.go_on()
+                self._snapshots.advance()
             self._fail_lost()
             self._core.rounds.pump()
             self._core.rejoin.pump()
@@ -778,8 +778,8 @@ class Engine:
         return self._running
 
     def _flush(self) -> None:
-        if self._disk_care is not None:
-            self._disk_care.flush()
+        if self._disk_monitor is not None:
+            self._disk_monitor.flush()
 
     def _on_disk_stuck(self) -> None:
         """Steps down because the disk is full. A sole voter stays leader and rejects proposals."""
@@ -787,14 +787,14 @@ class Engine:
             logger.error("%s: stepping down because the disk is full", self._id)
             self._core.step_down()
 
-    def _say_catching_up(self) -> None:
+    def _log_backlog(self) -> None:
         behind = self.commit_index - self.applied_index
         now = self._loop.time()
-        if behind > CATCH_UP_ENTRIES and now - self._caught_up_said > CATCH_UP_SAY_S:
-            self._caught_up_said = now
+        if behind > CATCH_UP_ENTRIES and now - self._backlog_logged_at > CATCH_UP_LOG_PERIOD_S:
+            self._backlog_logged_at = now
             logger.info("%s: %d committed entries are still to be applied", self._id, behind)
 
-    def _waits_alone(self) -> bool:
+    def _awaits_own_sync(self) -> bool:
         # A sole voter's core commits an entry at once, so it must not tick until the entry is
         # durable. With other voters, their acks are parked until then instead.
         return self.members.alone and self._journal is not None and self._journal.dirty
@@ -837,7 +837,9 @@ class Engine:
         self._fail_lost()
         if self._core is None or not self.is_serving:
             return False
-        if waiting.is_held() or (self._handover is not None and self._handover.under_way):
+        if waiting.is_held() or (
+            self._leader_transfer is not None and self._leader_transfer.under_way
+        ):
             return False
         units, ops = waiting.take()
         if not units:
@@ -993,15 +995,15 @@ class Engine:
             self._transport.destroy()
         if self._poller is not None:
             self._poller.close()
-        if self._handover is not None:
-            self._handover.close()
+        if self._leader_transfer is not None:
+            self._leader_transfer.close()
         if self._membership is not None:
             self._membership.close()
         if self._snapshots is not None:
             self._snapshots.close()
         self._storage.join_worker()
-        if self._disk_care is not None:
-            self._disk_care.close()
+        if self._disk_monitor is not None:
+            self._disk_monitor.close()
         if self._guard is not None:
             self._guard.close()
         self._storage.close()

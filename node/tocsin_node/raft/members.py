@@ -106,7 +106,7 @@ class Members:
             self._known[node_id] = PeerNode(node_id, "")
         return self._known[node_id]
 
-    def acquaintances(self) -> list[PeerNode]:
+    def other_known_nodes(self) -> list[PeerNode]:
         """Every other node that may be connected, member or not."""
         return [node for node in self._known.values() if node is not self.own]
 

@@ -66,7 +66,7 @@ LOG_PERIOD_S = 30.0
 # A peer without a link is reported after this long, which leaves time for a restart.
 UNLINKED_WARNING_S = 5.0
 # Retry periods that the node with the lesser id waits before it dials too.
-LESSER_WAITS = 3
+DIAL_BACK_PERIODS = 3
 
 _KEEP_ALIVE = _frames.encode({"type": "ping", "term": 0, "round": 0})
 _TLS_HANDSHAKE = 0x16
@@ -346,7 +346,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         waited = 0
         while True:
             waited = 0 if self.is_linked(peer) or self._is_greeting(peer) else waited + 1
-            overdue = waited > LESSER_WAITS and self._options.dials_all()
+            overdue = waited > DIAL_BACK_PERIODS and self._options.dials_all()
             if overdue or (waited and peer.id < self._members.own.id):
                 await self._call_once(peer, dialer)
             await asyncio.sleep(self._options.connect_retry_s)
@@ -458,7 +458,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         own = self._links.get(peer.id)
         if own is None:
             return self._is_greeting(peer)
-        return own.expected is peer and own.incarnation == incarnation and own.is_lively()
+        return own.expected is peer and own.incarnation == incarnation and own.is_alive()
 
     def refused_by(self, link: _Link, message: Message) -> None:
         """Handles a peer's refusal. Raises NodeRemoved or FolderRefused, which end this node."""
@@ -582,7 +582,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self, node_id: str, found: Incarnation, *, rejoins: bool
     ) -> tuple[Refusal, str] | None:
         linked = self._links.get(node_id)
-        if linked is not None and linked.incarnation != found and linked.is_lively():
+        if linked is not None and linked.incarnation != found and linked.is_alive():
             return Refusal.SECOND_NODE, f"{node_id!r} is connected from {linked.remote}"
         known = self._memory.peer(node_id)
         if known is None or known == found:
@@ -651,9 +651,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             f" ({detail})" if detail else "", more,
         )  # fmt: skip
 
-    def spoke(self, link: _Link, peer: PeerNode) -> None:
+    def on_first_message(self, link: _Link, peer: PeerNode) -> None:
         """Handles the first message after the hello, which proves that the peer accepted us."""
-        link.spoken = True
+        link.confirmed = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
         if peer.id not in self.rejoining:  # A rejoining peer has no record to check us against.
             self.on_accepted(peer)
@@ -666,7 +666,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             del self._links[node.id]
             self._ended_links[node.id] += 1
             self._link_ended.set()
-            if link.spoken:
+            if link.confirmed:
                 logger.info("%s: connection to node %s closed", self._members.own.id, node.id)
             self._onNodeDisconnected(node)
 
@@ -733,7 +733,7 @@ class _Link:
         self.certified: NodeName | None = None
         self.certificate = b""  # the peer's, in PEM
         self.outdated = False  # the peer must prove its identity again
-        self.spoken = False
+        self.confirmed = False
         self.remote = _remote(sock)
         self._transport = transport
         self._sock = sock
@@ -761,7 +761,7 @@ class _Link:
     def host(self) -> str:
         return self.remote.rpartition(":")[0]
 
-    def is_lively(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether data arrived recently enough to assume that the peer's process is alive."""
         return self._transport.loop.time() - self._read_at < self._transport.silence_s / 2
 
@@ -913,8 +913,8 @@ class _Link:
         elif self._step is _Step.HELLO:
             self._transport.welcome(self, message)
         elif self.node is not None:
-            if not self.spoken:
-                self._transport.spoke(self, self.node)
+            if not self.confirmed:
+                self._transport.on_first_message(self, self.node)
             self._transport.receive(self.node, message)
 
     # Sending.

@@ -84,7 +84,7 @@ async def test_below_the_reserve_only_reserved_proposals_are_taken(new_cluster):
     disk.room = 2_500
     await cluster.until(lambda: leader.engine.disk_low)
     last = leader.engine.last_index
-    await cluster.until(lambda: "is 2500 bytes" in leader.engine._disk_care._reserve.describe())
+    await cluster.until(lambda: "is 2500 bytes" in leader.engine._disk_monitor._reserve.describe())
     with pytest.raises(DiskFull) as refused:
         await leader.engine.propose(b"k=2")
     assert str(refused.value) == (
@@ -237,8 +237,8 @@ async def test_the_next_segment_is_made_before_it_is_needed(new_cluster):
     leader = await cluster.leader()
     for number in range(40):
         await leader.engine.propose(b"k%d=%b" % (number, b"x" * 5_000))
-        if leader.engine._disk_care.making_spare:
-            await cluster.until(lambda: not leader.engine._disk_care.making_spare)
+        if leader.engine._disk_monitor.making_spare:
+            await cluster.until(lambda: not leader.engine._disk_monitor.making_spare)
     await asyncio.sleep(0)
     # The first segment of all is made at the start; no other on the loop.
     assert threads[0] is True

@@ -149,7 +149,7 @@ class DataDir:
                 ) from None
             _check_shard(path, shard_id)
             if rejoin:
-                _empty_again(path, cluster_id=cluster_id, node_id=node_id)
+                _clear_if_unused(path, cluster_id=cluster_id, node_id=node_id)
             made: dict[str, Any] = {
                 "cluster_incarnation": cluster_incarnation,
                 "rejoining": rejoin,
@@ -305,7 +305,7 @@ def _check_shard(path: Path, shard_id: int) -> None:
         )
 
 
-def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
+def _clear_if_unused(path: Path, *, cluster_id: str, node_id: str) -> None:
     """Empties a folder whose node has never voted or stored an entry.
 
     A node that lost its folder and starts without `rejoin` is refused by its peers. The files from

@@ -18,7 +18,7 @@ BLOCKED_LEADER_S = 0.5
 logger = logging.getLogger(__name__)
 
 
-class DiskCare:
+class DiskMonitor:
     """Flushes the journal and monitors the free space of one member's disk.
 
     Args:
@@ -43,7 +43,7 @@ class DiskCare:
         self._loop = asyncio.get_running_loop()  # cached, because each lookup costs a system call
         self._blocked_since: float | None = None
         self._flush_tried = 0.0
-        self._filer = ThreadPoolExecutor(1, thread_name_prefix=f"segment-{node_id}")
+        self._file_thread = ThreadPoolExecutor(1, thread_name_prefix=f"segment-{node_id}")
         self._syncing_watermark: asyncio.Future[None] | None = None
         self.making_spare = False
 
@@ -63,7 +63,9 @@ class DiskCare:
         """Syncs the watermark, checks free space and prepares a segment. Call it periodically."""
         syncing = self._syncing_watermark
         if self._journal.watermark.dirty and (syncing is None or syncing.done()):
-            self._syncing_watermark = self._loop.run_in_executor(self._filer, self._sync_watermark)
+            self._syncing_watermark = self._loop.run_in_executor(
+                self._file_thread, self._sync_watermark
+            )
         if self._journal.blocked:
             # A write has failed for lack of space, whatever the file system reports as free.
             return
@@ -92,7 +94,7 @@ class DiskCare:
             logger.warning("%s: disk space is available; journal writes resume", self._id)
 
     def close(self) -> None:
-        self._filer.shutdown()
+        self._file_thread.shutdown()
         self._sync_watermark()
 
     def _sync_watermark(self) -> None:
@@ -119,7 +121,7 @@ class DiskCare:
         if self.making_spare or not self._journal.wants_spare or self.low:
             return
         self.making_spare = True
-        made = self._loop.run_in_executor(self._filer, self._journal.make_spare)
+        made = self._loop.run_in_executor(self._file_thread, self._journal.make_spare)
         made.add_done_callback(self._spare_made)
 
     def _spare_made(self, made: asyncio.Future[int]) -> None:
