@@ -165,6 +165,9 @@ class _Context:
     def time_remaining(self) -> float | None:
         return self._timeout
 
+    def peer(self) -> str:
+        return "memory:0"
+
     async def send_initial_metadata(self, metadata: Metadata) -> None:
         """Does nothing, because the trailing metadata names the leader too."""
 
