@@ -125,7 +125,7 @@ class _Run:
         serve_poller_eagerly(loop)
         for number in STOP_SIGNALS:
             loop.add_signal_handler(number, self._on_signal)
-        gc_tuning.none_while_loading()
+        gc_tuning.disable_for_startup()
         in_force = founding.waived(config) if flag == "new-cluster" else config
         server = Server(in_force, node_id, on_fatal=self._on_fatal, rejoin=rejoin)
         replica = server.group.replica
@@ -238,7 +238,7 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     return [
         keep_running(monitor.run, "monitoring the event loop"),
         keep_running(
-            lambda: gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads),
+            lambda: gc_tuning.collect_periodically(lambda: server.group.leadership.leads),
             "collecting garbage",
         ),
     ]

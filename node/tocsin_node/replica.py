@@ -68,13 +68,13 @@ class Changes:
     gates: tuple[Scope, ...] = ()  # queues and namespaces whose limits changed
     calendars: tuple[str, ...] = ()
     wide: tuple[int, ...] = ()  # ids of wide changes that started, advanced or ended
-    anew: bool = False  # lists existing records, whether or not they changed
+    is_resync: bool = False  # lists existing records, whether or not they changed
     restored: bool = False  # the state and its derivations were loaded from a snapshot
 
     @cached_property
     def edited(self) -> list[str]:
         """Jobs that were created, redefined or removed. Most other changed jobs only fired."""
-        if self.anew:
+        if self.is_resync:
             return list(self.jobs)
         if not self.state.has_edits:
             return []
@@ -84,7 +84,7 @@ class Changes:
         return [name for name, job in changed.items() if job is None or job.version == index]
 
     @property
-    def left_runs(self) -> Iterable[Run | None]:
+    def runs_after(self) -> Iterable[Run | None]:
         """The changed runs as they are after the entry; None for each removed run."""
         if isinstance(self.runs, dict):
             return self.runs.values()
@@ -118,7 +118,7 @@ class Changes:
         leased: list[tuple[RunProgress, list[str]]] = []
         over: list[str] = []
         started: list[str] = []
-        found = list(filter(None, self.left_runs))
+        found = list(filter(None, self.runs_after))
         if len(found) < len(self.runs):
             there = self.state.runs
             over += [name for name in self.runs if name not in there]
@@ -163,11 +163,11 @@ class Replica:
         self.alarms = Alarms()
         self.local_limits: dict[Resource, LocalLimit] = {}  # limits that this process tracks itself
         self.gathering = Gathering(clock.now_ms)
-        self.state = State(gc_tuning.leave_out)
+        self.state = State(gc_tuning.untrack)
         self._engine: Engine | None = None
         self._listeners: list[Listener] = []
         self._derivations: list[Derivation] = []
-        self._retold: dict[Listener, asyncio.Task[None]] = {}
+        self._resending: dict[Listener, asyncio.Task[None]] = {}
         self._heavy = asyncio.Lock()  # held while a part of a heavy batch is in flight
         self.listener_errors = 0  # number of exceptions raised by listeners
         # log index at which a listener failed its resend, by name
@@ -214,7 +214,7 @@ class Replica:
             keep_rules(key, release, self.state.zone_rules[key, release])
         if self._listeners:
             state = self.state
-            self._tell(
+            self._notify(
                 Changes(
                     state,
                     index + offset,
@@ -229,7 +229,7 @@ class Replica:
 
     def capture(self) -> Captured:
         """Starts a snapshot of the state. The copy must finish before the next entry."""
-        return Captured(self.state, on_copied=gc_tuning.leave_out)
+        return Captured(self.state, on_copied=gc_tuning.untrack)
 
     def restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """Builds a state from a snapshot, in the snapshot thread.
@@ -240,34 +240,34 @@ class Replica:
         Raises:
             msgspec.DecodeError: the snapshot is damaged, or a newer release wrote it.
         """
-        state = restore_chunks(chunks, gc_tuning.leave_out)
+        state = restore_chunks(chunks, gc_tuning.untrack)
         derived = [derivation(state) for derivation in self._derivations]
-        return lambda: self._take_into_use(state, derived)
+        return lambda: self._install(state, derived)
 
-    def _take_into_use(self, state: State, derived: list[Callable[[], None]]) -> None:
+    def _install(self, state: State, derived: list[Callable[[], None]]) -> None:
         before, self.state = self.state, state
         for use in derived:
             use()
         self.clock.observe(state.time_ms)
         for (key, release), data in state.zone_rules.items():
             keep_rules(key, release, data)
-        self._tell(
+        self._notify(
             Changes(
                 state,
                 state.index,
-                _ThereOrGone(before.runs, state.runs),
-                _ThereOrGone(before.jobs, state.jobs),
-                tuple(_ThereOrGone(before.gates, state.gates)),
-                tuple(_ThereOrGone(before.calendars, state.calendars)),
+                _KeyUnion(before.runs, state.runs),
+                _KeyUnion(before.jobs, state.jobs),
+                tuple(_KeyUnion(before.gates, state.gates)),
+                tuple(_KeyUnion(before.calendars, state.calendars)),
                 tuple(state.wide),
-                anew=True,
+                is_resync=True,
                 restored=True,
             )
         )
         if before.index:
-            asyncio.get_running_loop().run_in_executor(None, _let_go, [before])
+            asyncio.get_running_loop().run_in_executor(None, _free_in_parts, [before])
 
-    def _tell(self, changes: Changes) -> None:
+    def _notify(self, changes: Changes) -> None:
         """Calls the listeners. Their data is only derived, so an exception is not fatal."""
         for listener in tuple(self._listeners):
             try:
@@ -278,7 +278,7 @@ class Replica:
     def _failed(self, listener: Listener, index: int) -> None:
         """Logs a listener's exception and resends the state, as it may have missed a change."""
         name = _name_of(listener)
-        if listener in self._retold:  # a resend is already scheduled or running
+        if listener in self._resending:  # a resend is already scheduled or running
             log.error("internal error: listener %s also failed at entry %d", name, index)
             return
         self.listener_errors += 1
@@ -289,9 +289,11 @@ class Replica:
         )
         if name in self.failing:
             return  # an earlier resend failed too
-        self._retold[listener] = spawn(self._tell_anew(listener), f"resending the state to {name}")
+        self._resending[listener] = spawn(
+            self._resend_state(listener), f"resending the state to {name}"
+        )
 
-    async def _tell_anew(self, listener: Listener) -> None:
+    async def _resend_state(self, listener: Listener) -> None:
         """Sends the whole state to one listener, in parts.
 
         If the listener raises again, the node keeps running but is unfit to lead.
@@ -308,21 +310,21 @@ class Replica:
                     tuple(state.gates),
                     tuple(state.calendars),
                     tuple(state.wide),
-                    anew=True,
+                    is_resync=True,
                 )
             )
             time_slice = TimeSlice(self.clock)
             async for jobs in time_slice.parts(list(state.jobs)):
-                listener(Changes(self.state, self.state.index, (), jobs, anew=True))
+                listener(Changes(self.state, self.state.index, (), jobs, is_resync=True))
             async for runs in time_slice.parts(list(state.runs)):
-                listener(Changes(self.state, self.state.index, runs, (), anew=True))
+                listener(Changes(self.state, self.state.index, runs, (), is_resync=True))
         except Exception:
             self.failing[name] = self.state.index
             log.exception(
                 "listener %s failed again; this node should not lead until it is restarted", name
             )
         finally:
-            self._retold.pop(listener, None)
+            self._resending.pop(listener, None)
 
     async def execute(
         self, command: Command, *, timeout: float = PROPOSE_TIMEOUT_S, reserved: bool = False
@@ -346,9 +348,9 @@ class Replica:
     def require_schema(self, schema: int) -> None:
         """Raises Refused unless the cluster uses this command schema or a later one."""
         if schema > self.state.schema:
-            raise Refused(self._not_understood(schema))
+            raise Refused(self._schema_rejection(schema))
 
-    def _not_understood(self, schema: int) -> Rejected:
+    def _schema_rejection(self, schema: int) -> Rejected:
         """Why commands of a schema that the cluster does not use yet are refused."""
         peers = self.engine.peer_status()
         older = [peer.id for peer in peers if peer.schema is not None and peer.schema < schema]
@@ -428,7 +430,7 @@ class Replica:
         return results
 
 
-class _ThereOrGone(Collection[_K]):
+class _KeyUnion(Collection[_K]):
     """The union of the keys of an old mapping and a new one.
 
     It is lazy, because followers rarely iterate over it and a million keys take a while.
@@ -452,7 +454,7 @@ class _ThereOrGone(Collection[_K]):
         return key in self._now or key in self._before
 
 
-def _let_go(held: list[State]) -> None:
+def _free_in_parts(held: list[State]) -> None:
     """Frees a state in parts. Freeing a million records at once would stall the event loop.
 
     Args:
@@ -463,7 +465,7 @@ def _let_go(held: list[State]) -> None:
     for records in (state.jobs, state.runs, state.requests, state.run_indexes):
         remaining = iter(records.values())
         while part := list(islice(remaining, FREED_AT_ONCE)):
-            gc_tuning.leave_out(part)
+            gc_tuning.untrack(part)
             parts.append(part)
     del state, records, remaining
     while parts:

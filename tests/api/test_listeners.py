@@ -14,7 +14,7 @@ import pytest
 from tests.support.api import config, create, running, until
 from tocsin.v1 import job_pb2
 from tocsin_node.core.snapshot import capture
-from tocsin_node.replica import Changes, Replica, _ThereOrGone
+from tocsin_node.replica import Changes, Replica, _KeyUnion
 from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.jobs import reads as api_jobs
 
@@ -99,9 +99,9 @@ async def test_jobs_that_a_snapshot_brings_are_listed_and_not_gone_through_on_th
         def __init__(self, names: Iterable[str] = ()) -> None:
             super().__init__(noted(names))
 
-    go_through = _ThereOrGone.__iter__
+    go_through = _KeyUnion.__iter__
     monkeypatch.setattr(api_jobs, "SortedNames", Noted)
-    monkeypatch.setattr(_ThereOrGone, "__iter__", lambda self: noted(go_through(self)))
+    monkeypatch.setattr(_KeyUnion, "__iter__", lambda self: noted(go_through(self)))
     async with running(config(tmp_path)) as cluster:
         stubs, replica = cluster.stubs["n1"], cluster.servers["n1"].group.replica
         names = [f"default/job-{number:04}" for number in range(1_000)]

@@ -9,7 +9,7 @@ import pytest
 from tocsin_node.clock.cluster_time import (
     CONFIRM_MS,
     FRESH_MS,
-    PAIR_AGE_MS_MAX,
+    HEARTBEAT_AGE_MS_MAX,
     ClusterTime,
     MajorityDisagrees,
     NotMeasured,
@@ -129,7 +129,7 @@ def test_a_new_leader_continues_from_the_heartbeat_and_not_from_its_own_wall_clo
 def test_a_heartbeat_that_is_too_old_is_no_base() -> None:
     node = Node({"n1": 0})
     node.time.heard(T0, 0)
-    node.at_ms += PAIR_AGE_MS_MAX + 1
+    node.at_ms += HEARTBEAT_AGE_MS_MAX + 1
     assert node.lead() is Source.NONE
     node.measure()
     assert node.now() == 0

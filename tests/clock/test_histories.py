@@ -222,7 +222,7 @@ class History:
 
     def stamp(self, leader: Host) -> None:
         """An entry of the log: the instant at which something fires."""
-        quick_ms = leader.time.soon_after(leader.at(self.t))
+        quick_ms = leader.time.fast_now(leader.at(self.t))
         now_ms = leader.time.now(*leader.own(self.t))
         self.check(quick_ms in (None, now_ms), "it says two times at once")
         self.check(now_ms >= self.log_ms, f"time went back by {self.log_ms - now_ms} ms")
@@ -301,7 +301,7 @@ class ForgetsTheLeader(ClusterTime):
         pass
 
     def lead(self, at_ms: int, wall_ms: int) -> Source:
-        self._pair = None
+        self._last_heartbeat = None
         return Source.CONTINUED if super().lead(at_ms, wall_ms) else self.source
 
 
@@ -333,7 +333,7 @@ class OwnSteadyClock(ClusterTime):
     """A follower keeps what it heard first, and not the newest heartbeat."""
 
     def heard(self, cluster_ms: int, at_ms: int) -> None:
-        if self._pair is None:
+        if self._last_heartbeat is None:
             super().heard(cluster_ms, at_ms)
 
 
@@ -352,5 +352,5 @@ def test_dropping_a_rule_is_noticed(broken: type[ClusterTime]) -> None:
 
 def test_the_constants_fit_each_other() -> None:
     # A base by heartbeat stays within the skew, and what is confirmed was measured meanwhile.
-    assert cluster_time.PAIR_AGE_MS_MAX * 200 // 1_000_000 < SKEW_MS
+    assert cluster_time.HEARTBEAT_AGE_MS_MAX * 200 // 1_000_000 < SKEW_MS
     assert cluster_time.CONFIRM_MS >= 2 * 1_000

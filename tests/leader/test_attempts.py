@@ -109,7 +109,7 @@ async def test_a_confirmed_attempt_still_counts_after_the_state_is_sent_to_the_l
         worker, (lease,) = await assigned(node)
         worker.credit(0)
         await worker.next("confirmed")
-        await node.replica._tell_anew(node.leases._on_changes)
+        await node.replica._resend_state(node.leases._on_changes)
         await worker.close()
         await until(lambda: node.run(lease.run).state is not RunState.LEASED)
         assert node.run(lease.run).attempt_count == 1

@@ -104,7 +104,9 @@ def test_a_long_history_is_deleted_in_parts(monkeypatch, schema, removed):
             await node.trigger()
             gone, cleaner = [], JobCleaner(node.replica)
             cleaner.start(node.state.term)
-            node.replica.subscribe(lambda changes: gone.append(list(changes.left_runs).count(None)))
+            node.replica.subscribe(
+                lambda changes: gone.append(list(changes.runs_after).count(None))
+            )
             await node.propose(c.DeleteJob(node.request(), JOB, 0, cancel_active=True))
             await until(lambda: JOB not in node.state.jobs)
             assert [count for count in gone if count] == removed

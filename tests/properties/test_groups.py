@@ -47,10 +47,10 @@ OTHERS += ({"after": (After("default/j0", Condition.ANY),)}, {"after": (After("d
 OTHERS += ({"concurrency_key": "k", "max_concurrent_per_key": 1}, {"must_succeed_within_ms": 9_000})
 
 
-def told(state: State, *, anew: bool = False) -> list[object]:
+def told(state: State, *, is_resync: bool = False) -> list[object]:
     """What listeners are told of runs: by what the entry did, or by what there is."""
-    runs = tuple(state.changed_runs) if anew else state.changed_runs
-    changes = Changes(state, state.index, runs, (), anew=anew)
+    runs = tuple(state.changed_runs) if is_resync else state.changed_runs
+    changes = Changes(state, state.index, runs, (), is_resync=is_resync)
     waiting = sorted(run.name for run in changes.waiting)
     leased = {name: stage for stage, names in changes.leased for name in names}
     return [waiting, leased, sorted(changes.over)]
@@ -97,7 +97,7 @@ class Twins:
         assert snapshot(self.many) == snapshot(self.single)
         assert indexes(self.many) == indexes(self.single)
         assert self.many.changed_runs == self.single.changed_runs
-        assert told(self.many) == told(self.many, anew=True)
+        assert told(self.many) == told(self.many, is_resync=True)
         if self.chance.random() < 0.03:
             self.many = restore(snapshot(self.many))
 

@@ -58,7 +58,7 @@ async def test_a_full_collection_waits_until_the_node_does_not_lead() -> None:
         cycle = _Cycle()
         gone = weakref.ref(cycle)
         del cycle
-        task = asyncio.create_task(gc_tuning.collect_now_and_then(is_leader, every_s=0.001))
+        task = asyncio.create_task(gc_tuning.collect_periodically(is_leader, every_s=0.001))
         async with asyncio.timeout(PATIENCE_S):
             while asked < 3:
                 await asyncio.sleep(0.001)
@@ -82,7 +82,7 @@ async def test_what_became_garbage_after_it_was_kept_out_of_collections_goes_too
         del cycle
         gc.collect()
         assert gone() is not None
-        task = asyncio.create_task(gc_tuning.collect_now_and_then(lambda: False, every_s=0.001))
+        task = asyncio.create_task(gc_tuning.collect_periodically(lambda: False, every_s=0.001))
         async with asyncio.timeout(PATIENCE_S):
             while gone() is not None:
                 await asyncio.sleep(0.001)
@@ -105,12 +105,12 @@ async def test_a_leader_puts_it_off_for_a_day_at_most() -> None:
         cycle = _Cycle()
         gone = weakref.ref(cycle)
         del cycle
-        task = asyncio.create_task(gc_tuning.collect_now_and_then(leads, every_s=0.001))
+        task = asyncio.create_task(gc_tuning.collect_periodically(leads, every_s=0.001))
         async with asyncio.timeout(PATIENCE_S):
             while gone() is not None:
                 await asyncio.sleep(0.001)
         task.cancel()
-        assert asked > gc_tuning.PUT_OFF_MAX
+        assert asked > gc_tuning.POSTPONEMENTS_MAX
     finally:
         gc.enable()
         gc.unfreeze()
@@ -122,12 +122,12 @@ def test_no_collection_goes_through_the_references_that_a_snapshot_copies() -> N
         world.step()
     copies: list[list[object]] = []
 
-    def leave_out(references: list[object]) -> None:
+    def untrack(references: list[object]) -> None:
         assert gc.is_tracked(references)
-        gc_tuning.leave_out(references)
+        gc_tuning.untrack(references)
         copies.append(references)
 
-    captured = Captured(world.state, on_copied=leave_out)
+    captured = Captured(world.state, on_copied=untrack)
     while captured.copy_on():
         pass
     gc.collect()

@@ -41,7 +41,7 @@ class History:
         if changes.index <= self._index:
             return
         self._index, self.state = changes.index, changes.state
-        runs = list(filter(None, changes.left_runs))
+        runs = list(filter(None, changes.runs_after))
         granted = Counter()
         for run in runs:
             self._sim.note(f"entry {changes.index}: {run.name} {run.state} {run.reason}")

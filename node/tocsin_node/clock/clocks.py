@@ -60,7 +60,7 @@ class ClusterClock:
         """Cluster time in UTC milliseconds; a leader's never goes back."""
         at_ms = self.host.elapsed_ms()
         # This is called for many jobs in a row, so read the wall clock only when necessary.
-        now_ms = self._time.soon_after(at_ms)
+        now_ms = self._time.fast_now(at_ms)
         return self._time.now(at_ms, self.host.wall_ms()) if now_ms is None else now_ms
 
     def elapsed_ms(self) -> int:
@@ -117,7 +117,7 @@ class ClusterClock:
         """The cluster time that this leader sends in heartbeats; None without a time base."""
         at_ms = self.host.elapsed_ms()
         # This is called for every append message, so avoid reading the wall clock.
-        now_ms = self._time.soon_after(at_ms)
+        now_ms = self._time.fast_now(at_ms)
         return self._time.heartbeat(at_ms, self.host.wall_ms()) if now_ms is None else now_ms
 
     def heard(self, cluster_ms: int) -> None:

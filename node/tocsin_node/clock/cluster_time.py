@@ -30,7 +30,7 @@ from dataclasses import dataclass
 # How long a measurement, or a majority based on it, stays valid.
 FRESH_MS = 10_000
 # Maximum age of a heartbeat that is used as a base. At 200 ppm, clocks drift 0.72 s in this time.
-PAIR_AGE_MS_MAX = 60 * 60 * 1_000
+HEARTBEAT_AGE_MS_MAX = 60 * 60 * 1_000
 # The error is measured every ADJUST_MS, and slewed out over HORIZON_MS at a limited rate.
 ADJUST_MS = 100
 HORIZON_MS = 10_000
@@ -100,9 +100,9 @@ class ClusterTime:
         self._max_skew_ms = max_skew_ms
         self._samples: dict[str, Sample] = {}
         self._floor_ms = 0
-        self._pair: tuple[int, int] | None = None
+        self._last_heartbeat: tuple[int, int] | None = None
         self._leads = False
-        self._said: tuple[int, int] | None = None  # cache: (monotonic time, cluster time)
+        self._cached: tuple[int, int] | None = None  # (monotonic time, cluster time)
         self._base_us = 0
         self._base_at_ms = 0
         self._slew_permille = 0
@@ -122,7 +122,7 @@ class ClusterTime:
     def heard(self, cluster_ms: int, at_ms: int) -> None:
         """Takes note of a leader's heartbeat."""
         if not self._leads:
-            self._pair = (cluster_ms, at_ms)
+            self._last_heartbeat = (cluster_ms, at_ms)
 
     def measured(self, node_id: str, sample: Sample) -> None:
         """Records a measurement of a peer's wall clock, unless it is too uncertain."""
@@ -132,20 +132,25 @@ class ClusterTime:
     def lead(self, at_ms: int, wall_ms: int) -> Source:
         """Starts keeping time as the leader, from the best available base."""
         self._leads = True
-        self._said = None
+        self._cached = None
         self.source, self.trusted_node = Source.NONE, ""
         self._behind_since_ms, self._cap = None, None
-        if self._pair is not None and at_ms - self._pair[1] <= PAIR_AGE_MS_MAX:
-            self._set_base(self._pair[0] + at_ms - self._pair[1], at_ms, Source.CONTINUED)
+        if (
+            self._last_heartbeat is not None
+            and at_ms - self._last_heartbeat[1] <= HEARTBEAT_AGE_MS_MAX
+        ):
+            self._set_base(
+                self._last_heartbeat[0] + at_ms - self._last_heartbeat[1], at_ms, Source.CONTINUED
+            )
         self._adjust(at_ms, wall_ms)
         return self.source
 
     def follow(self, at_ms: int, wall_ms: int) -> None:
         """Stops leading, and keeps its last cluster time as if a heartbeat had brought it."""
         if self._leads and self.source is not Source.NONE:
-            self._pair = (self.now(at_ms, wall_ms), at_ms)
+            self._last_heartbeat = (self.now(at_ms, wall_ms), at_ms)
         self._leads = False
-        self._said = None
+        self._cached = None
 
     def trust(self, node_id: str, at_ms: int, wall_ms: int) -> int:
         """Uses one member's wall time as the base. Returns the resulting cluster time.
@@ -177,7 +182,7 @@ class ClusterTime:
         A leader without a base returns the newest timestamp in the log.
         """
         if not self._leads:
-            pair = self._pair
+            pair = self._last_heartbeat
             reading_ms = wall_ms if pair is None else pair[0] + at_ms - pair[1]
             return max(self._floor_ms, reading_ms)
         if at_ms - self._base_at_ms >= ADJUST_MS or self.source is Source.NONE:
@@ -186,16 +191,16 @@ class ClusterTime:
             self._floor_ms = max(self._floor_ms, self._reading_us(at_ms) // 1_000)
         return self._floor_ms
 
-    def soon_after(self, at_ms: int) -> int | None:
+    def fast_now(self, at_ms: int) -> int | None:
         """The fast path of `now`, without the wall clock. None means that `now` is needed."""
-        if self._said is not None and self._said[0] == at_ms:
-            return max(self._said[1], self._floor_ms)
+        if self._cached is not None and self._cached[0] == at_ms:
+            return max(self._cached[1], self._floor_ms)
         if not self._leads or self.source is Source.NONE:
             return None
         if at_ms - self._base_at_ms >= ADJUST_MS:
             return None
         self._floor_ms = now_ms = max(self._floor_ms, self._reading_us(at_ms) // 1_000)
-        self._said = (at_ms, now_ms)
+        self._cached = (at_ms, now_ms)
         return now_ms
 
     def heartbeat(self, at_ms: int, wall_ms: int) -> int | None:
@@ -269,7 +274,7 @@ class ClusterTime:
     def _set_base(self, time_ms: int, at_ms: int, source: Source) -> None:
         self._base_us, self._base_at_ms = time_ms * 1_000, at_ms
         self._slew_permille, self._behind_since_ms = 0, None
-        self._said = None
+        self._cached = None
         self.source = source
 
     def _reading_us(self, at_ms: int) -> int:

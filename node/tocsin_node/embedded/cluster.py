@@ -83,8 +83,8 @@ class EmbeddedCluster:
         self._advance: _Advance | None = None
         self._attempts: list[Attempts] = []
         # A heap of sleeping handlers: wake time, tie-breaker, and the future that wakes them.
-        self._rests: list[tuple[float, int, asyncio.Future[None]]] = []
-        self._rest_numbers = itertools.count()
+        self._sleepers: list[tuple[float, int, asyncio.Future[None]]] = []
+        self._sleeper_numbers = itertools.count()
         # latest log index, and loop time when first seen
         self._settling: tuple[int, float] = (-1, 0.0)
         self._busy_since_ms: int | None = None
@@ -286,20 +286,20 @@ class EmbeddedCluster:
     async def rest(self, seconds: float) -> None:
         """Sleeps in cluster time. A handler that sleeps here does not block `advance`."""
         woken: asyncio.Future[None] = self.loop.create_future()
-        rest = (self._wall_s + seconds, next(self._rest_numbers), woken)
-        heapq.heappush(self._rests, rest)
+        rest = (self._wall_s + seconds, next(self._sleeper_numbers), woken)
+        heapq.heappush(self._sleepers, rest)
         try:
             await woken
         finally:
-            if rest in self._rests:  # cancelled
-                self._rests.remove(rest)
-                heapq.heapify(self._rests)
+            if rest in self._sleepers:  # cancelled
+                self._sleepers.remove(rest)
+                heapq.heapify(self._sleepers)
 
-    def _wake_rested(self) -> bool:
+    def _wake_sleepers(self) -> bool:
         """Wakes the handlers whose sleep has ended; returns whether there were any."""
         rested = False
-        while self._rests and self._rests[0][0] <= self._wall_s:
-            _, _, woken = heapq.heappop(self._rests)
+        while self._sleepers and self._sleepers[0][0] <= self._wall_s:
+            _, _, woken = heapq.heappop(self._sleepers)
             if not woken.done():
                 woken.set_result(None)
                 rested = True
@@ -314,11 +314,11 @@ class EmbeddedCluster:
             return None
         if not advance.while_running and self._waits_for_handlers():
             return None
-        if self._wake_rested():
+        if self._wake_sleepers():
             return 0.0
-        if self._is_held_up():
+        if self._has_due_work():
             return SETTLE_STEP_S if timeout is None else min(timeout, SETTLE_STEP_S)
-        ends_s = min([advance.to_s, *(rest[0] for rest in self._rests[:1])])
+        ends_s = min([advance.to_s, *(rest[0] for rest in self._sleepers[:1])])
         left_s = ends_s - self._wall_s
         if left_s <= 0:
             self._end_advance(None)
@@ -335,7 +335,7 @@ class EmbeddedCluster:
 
     def _waits_for_handlers(self) -> bool:
         running = [run for attempts in self._attempts for run in attempts.running()]
-        if len(running) <= len(self._rests):
+        if len(running) <= len(self._sleepers):
             self._busy_since_ms = None
             return False
         now_ms = self._host.elapsed_ms()
@@ -388,7 +388,7 @@ class EmbeddedCluster:
         end_ms = self._base_ms + int(self._advance.to_s * 1_000 + 1) if self._advance else now_ms
         return min(later, default=end_ms)
 
-    def _is_held_up(self) -> bool:
+    def _has_due_work(self) -> bool:
         """Whether due work may still make progress before the wall clock advances.
 
         A worker may have to report a free slot first, reports wait briefly to be batched, and

@@ -17,7 +17,7 @@ Idle = Callable[[float | None], float | None]
 TURN_S = 1e-6  # virtual time per iteration, without which a very short wait could spin forever
 
 
-class _AskingSelector(selectors.DefaultSelector):
+class _IdleSelector(selectors.DefaultSelector):
     loop: SteppedLoop
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
@@ -29,7 +29,7 @@ class _AskingSelector(selectors.DefaultSelector):
         if skipped is not None:
             self.loop.pass_time(skipped)
             return []
-        return self.loop.wait_really(lambda: super(_AskingSelector, self).select(timeout))
+        return self.loop.wait_in_real_time(lambda: super(_IdleSelector, self).select(timeout))
 
 
 class SteppedLoop(asyncio.SelectorEventLoop):
@@ -44,7 +44,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         self.idle = idle
         self.turn_s = turn_s
         self._host = HostClock()
-        selector = _AskingSelector()
+        selector = _IdleSelector()
         super().__init__(selector)
         selector.loop = self
 
@@ -55,7 +55,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         """Skips time. All timers within the skipped period become due together."""
         self.now += seconds
 
-    def wait_really(
+    def wait_in_real_time(
         self, select: Callable[[], list[tuple[selectors.SelectorKey, int]]]
     ) -> list[tuple[selectors.SelectorKey, int]]:
         """Waits in real time, and advances the loop's time by the same amount."""

@@ -495,7 +495,7 @@ class Leases(LeaderLoop):
         granted: dict[int, list[str]] = {}  # by token
         for stage, names in changes.leased:
             token = stage.last_token
-            if token == changes.index and not changes.anew:
+            if token == changes.index and not changes.is_resync:
                 granted.setdefault(token, []).extend(names)
             else:
                 self._follow(names, cancelled=stage.cancel_requested)

@@ -40,16 +40,16 @@ class Resumer(LeaderLoop):
             return
         state, time_slice = self._replica.state, TimeSlice(self._replica.clock)
         gates = tuple((ScopeKind.NAMESPACE, namespace) for namespace in resumed)
-        self._show(Changes(state, state.index, (), (), gates, anew=True))
+        self._show(Changes(state, state.index, (), (), gates, is_resync=True))
         present = {namespace for namespace in resumed if state.jobs_by_namespace[namespace]}
         if not present:
             return
         async for part in time_slice.parts(list(state.jobs), SCAN_STEP):
             if jobs := _within(present, part):
-                self._show(Changes(state, state.index, (), jobs, anew=True))
+                self._show(Changes(state, state.index, (), jobs, is_resync=True))
         async for part in time_slice.parts([*state.families.started, *state.waiting], SCAN_STEP):
             if runs := _within(present, part):
-                self._show(Changes(state, state.index, runs, (), anew=True))
+                self._show(Changes(state, state.index, runs, (), is_resync=True))
 
     def _show(self, changes: Changes) -> None:
         for loop in self._loops:

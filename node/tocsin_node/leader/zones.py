@@ -66,7 +66,7 @@ class ZoneKeeper(LeaderLoop):
         """Stores the zones of existing jobs and calendars once, then idles until the term ends."""
         state = self._replica.state
         jobs = list(state.jobs.values())
-        gc_tuning.leave_out(jobs)
+        gc_tuning.untrack(jobs)
         time_slice = TimeSlice(self._replica.clock)
         async for part in time_slice.parts(jobs):
             await self.know({id(job.template): job.template for job in part}.values())

@@ -42,7 +42,7 @@ class Lateness:
 
     def on_changes(self, changes: Changes) -> None:
         """Records first grants. Neighbours mostly share their namespace and origin."""
-        if not changes.runs or changes.anew or changes.restored:
+        if not changes.runs or changes.is_resync or changes.restored:
             return
         runs, index, now_ms = changes.state.changed_runs, changes.index, changes.state.time_ms
         for stage, names in changes.leased:

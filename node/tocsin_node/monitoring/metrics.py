@@ -244,7 +244,7 @@ class Metrics:
             return
         index = changes.index
         groups: dict[tuple[int, int, Cause, bool, str], list[Run]] = {}  # by what `_count` reads
-        for run in filter(None, changes.left_runs):
+        for run in filter(None, changes.runs_after):
             if run.stage.revision == index:  # otherwise an earlier entry changed it
                 origin = run.origin
                 is_new = origin.create_index == index

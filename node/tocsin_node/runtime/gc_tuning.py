@@ -22,12 +22,12 @@ YOUNG_ALLOCATIONS = 25_000
 YOUNG_COLLECTIONS = 0
 NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
-PUT_OFF_MAX = 23  # consecutive full collections that a leader skips
+POSTPONEMENTS_MAX = 23  # consecutive full collections that a leader skips
 
 log = logging.getLogger("tocsin_node.gc_tuning")
 
 
-def none_while_loading() -> None:
+def disable_for_startup() -> None:
     """Disables garbage collection during startup, since the state being loaded is not garbage."""
     gc.collect()
     gc.disable()
@@ -40,7 +40,7 @@ def set_thresholds() -> None:
     gc.enable()
 
 
-def leave_out(references: Collection[Any]) -> None:
+def untrack(references: Collection[Any]) -> None:
     """Stops the garbage collector from tracking a list. The list must never be part of a cycle.
 
     Even a young collection traverses every item of a new list, which stalls the event loop for 20
@@ -49,18 +49,18 @@ def leave_out(references: Collection[Any]) -> None:
     ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(references))
 
 
-async def collect_now_and_then(leads: Callable[[], bool], *, every_s: float = FULL_EVERY_S) -> None:
+async def collect_periodically(leads: Callable[[], bool], *, every_s: float = FULL_EVERY_S) -> None:
     """Runs the periodic full collections until cancelled. A leader postpones them."""
-    put_off = 0
+    postponed = 0
     while True:
         await asyncio.sleep(every_s)
         if not leads():
             # Frozen objects may have become garbage since the last collection.
             gc.unfreeze()
-        elif put_off < PUT_OFF_MAX:
-            put_off += 1
+        elif postponed < POSTPONEMENTS_MAX:
+            postponed += 1
             continue
-        put_off = 0
+        postponed = 0
         found = gc.collect()
         gc.freeze()
         log.debug("full garbage collection found %d unreachable objects", found)
