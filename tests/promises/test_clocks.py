@@ -11,7 +11,7 @@ import pytest
 from tests.cluster.test_survival import check_no_gap, job, succeeded
 from tests.support.cluster import SETTINGS, Cluster
 from tocsin import AsyncClient, At, FailedPrecondition, Job
-from tocsin_node.verify.preload import Orders, build
+from tocsin_node.verify.preload import FaultControl, build
 from tocsin_node.verify.scratch import Scratch
 
 SIX_HOURS_S = 6 * 3600
@@ -25,7 +25,7 @@ class Bent(Cluster):
         super().__init__(scratch)
         library = build(scratch.folder)
         self.clocks = {
-            node_id: Orders(library, scratch.folder / f"{node_id}.orders")
+            node_id: FaultControl(library, scratch.folder / f"{node_id}.orders")
             for node_id in scratch.node_ids
         }
         for node_id, orders in self.clocks.items():

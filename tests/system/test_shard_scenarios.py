@@ -19,7 +19,7 @@ async def _passes(scenario: Scenario, folder: Path) -> None:
     seed = secrets.randbelow(10**6)
     print(f"seed {seed}")
     assert scenario.drill is not None
-    held = await scenario.drill(replace(scenario, bounds=UNTIMED), seed, folder, print).hold()
+    held = await scenario.drill(replace(scenario, bounds=UNTIMED), seed, folder, print).run()
     assert held.verdict.broken == []
     assert held.history.shard_replicas.keys() == {1, 2}
     assert held.verdict.counted["occurrences"] >= 60

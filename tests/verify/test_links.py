@@ -41,7 +41,7 @@ async def test_a_cut_holds_back_one_direction_until_it_is_healed(tmp_path: Path)
         answer = asyncio.ensure_future(reader.readline())
         await relay.cut([("a", "b"), ("b", "a")])
         writer.write(b"three\n")
-        await relay.weather(delay_ms=1)
+        await relay.set_conditions(delay_ms=1)
         assert not answer.done()
         assert heard.empty()
 
@@ -54,7 +54,7 @@ async def test_a_cut_holds_back_one_direction_until_it_is_healed(tmp_path: Path)
 
 
 def test_orders_bend_one_process_and_only_its_wall_clock(tmp_path: Path) -> None:
-    orders = preload.Orders(preload.build(tmp_path), tmp_path / "orders")
+    orders = preload.FaultControl(preload.build(tmp_path), tmp_path / "orders")
     look = "import time; print(time.time(), time.monotonic(), time.clock_gettime(7))"
 
     def clocks() -> list[float]:
@@ -77,7 +77,7 @@ def test_orders_bend_one_process_and_only_its_wall_clock(tmp_path: Path) -> None
 
 
 def test_orders_make_a_disk_fail(tmp_path: Path) -> None:
-    orders = preload.Orders(preload.build(tmp_path), tmp_path / "orders")
+    orders = preload.FaultControl(preload.build(tmp_path), tmp_path / "orders")
     sync = "import os, sys; fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT); os.fdatasync(fd)"
 
     def synced() -> subprocess.CompletedProcess[str]:
@@ -96,7 +96,7 @@ def test_orders_make_a_disk_fail(tmp_path: Path) -> None:
 
 
 def test_orders_fill_a_disk_but_leave_what_has_its_room(tmp_path: Path) -> None:
-    orders = preload.Orders(preload.build(tmp_path), tmp_path / "orders")
+    orders = preload.FaultControl(preload.build(tmp_path), tmp_path / "orders")
     use = (
         "import os, sys\n"
         "old = os.open(sys.argv[1], os.O_RDWR)\n"

@@ -15,7 +15,7 @@ from rich.console import Console
 from tests.verify.toy import Toy
 from tocsin_node.verify import picture, report, runner
 from tocsin_node.verify.checker import RULES, Broken, Verdict, judge
-from tocsin_node.verify.drill import Held, Led
+from tocsin_node.verify.drill import DrillResult, LeaderSample
 from tocsin_node.verify.figures import Figures, figures, gaps_by_fault
 from tocsin_node.verify.history import Answer, Fault, History, Operation
 from tocsin_node.verify.load import PULSE
@@ -28,10 +28,17 @@ def _played(seed: int) -> tuple[History, Verdict]:
     return history, judge(history)
 
 
-def _held(name: str, seed: int) -> Held:
+def _held(name: str, seed: int) -> DrillResult:
     history, verdict = _played(seed)
-    leaders = [Led(0, "n1"), Led(500, "n1"), Led(1000, ""), Led(1500, "n2")]
-    return Held(SCENARIOS[name], seed, history, verdict, figures(history), leaders, duration_s=1.0)
+    leaders = [
+        LeaderSample(0, "n1"),
+        LeaderSample(500, "n1"),
+        LeaderSample(1000, ""),
+        LeaderSample(1500, "n2"),
+    ]
+    return DrillResult(
+        SCENARIOS[name], seed, history, verdict, figures(history), leaders, duration_s=1.0
+    )
 
 
 def test_the_tables_fit_eighty_columns_whatever_the_scenario() -> None:
@@ -146,13 +153,13 @@ def test_minutes_go_on_with_new_seeds_until_they_are_over(
 ) -> None:
     asked: list[tuple[str, int]] = []
 
-    def hold(task: runner.Task) -> Held:
+    def hold(task: runner.Task) -> DrillResult:
         if len(asked) == 3:
             raise KeyboardInterrupt
         asked.append((task.name, task.seed))
         return _held(task.name, task.seed)
 
-    monkeypatch.setattr(runner, "_hold", hold)
+    monkeypatch.setattr(runner, "_run_task", hold)
     assert runner.main(runner.Options(7, ["brief", "flood"], minutes=60)) == 0
     assert asked == [("brief", 7), ("flood", 7), ("brief", 8)]
     assert json.loads(capsys.readouterr().out)["drills"] == 3
@@ -164,7 +171,7 @@ def test_an_interrupted_list_of_scenarios_is_no_success(monkeypatch, capsys, tmp
             raise KeyboardInterrupt
         return _held(task.name, task.seed)
 
-    monkeypatch.setattr(runner, "_hold", hold)
+    monkeypatch.setattr(runner, "_run_task", hold)
     file = tmp_path / "report.json"
     assert runner.main(runner.Options(7, ["brief", "flood"], json_file=str(file))) == 1
     summary = json.loads(capsys.readouterr().out)

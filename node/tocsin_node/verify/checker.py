@@ -398,10 +398,10 @@ def limits_hold(history: History) -> Iterator[str]:
         if facts.limit:
             groups[facts.group or f"limit of {each.job}"][1].append(each)
     for name, (limit, executions) in groups.items():
-        yield from _crowding(name, limit, executions)
+        yield from _limit_violations(name, limit, executions)
 
 
-def _crowding(name: str, limit: int, executions: Sequence[Execution]) -> Iterator[str]:
+def _limit_violations(name: str, limit: int, executions: Sequence[Execution]) -> Iterator[str]:
     # An execution that starts in the millisecond in which another ends does not overlap it.
     lasting = [(each.start_ms, each.end_ms or 0, each.run) for each in executions]
     lasting = [(start, end, run) for start, end, run in lasting if end > start]

@@ -37,7 +37,7 @@ class Cluster(Scratch):
 
     Args:
         settings: sections of cluster.yaml; None to use the existing cluster at `address`.
-        bent: the nodes whose wall clock and disk can be manipulated (see preload.py).
+        injectable: the nodes whose wall clock and disk can be manipulated (see preload.py).
         relayed: whether the nodes reach each other through links that can be cut.
         small_disks: whether each node's data is on a small private tmpfs, which is lost when the
             node exits.
@@ -51,7 +51,7 @@ class Cluster(Scratch):
         settings: str | None,
         *,
         address: str = "",
-        bent: Iterable[str] = (),
+        injectable: Iterable[str] = (),
         relayed: bool = False,
         small_disks: bool = False,
         secured: bool = False,
@@ -62,13 +62,13 @@ class Cluster(Scratch):
         self.address = address or str(self.config)
         self.queue = "default"  # the queue that the workers serve
         self.client = AsyncClient(self.address, timeout=10, credentials=self.credentials)
-        self.orders: dict[str, preload.Orders] = {}
+        self.controls: dict[str, preload.FaultControl] = {}
         self.relay: Relay | None = None
         self._routes: list[Route] = []
-        for node_id in bent:
+        for node_id in injectable:
             library = preload.build(folder)
-            self.orders[node_id] = preload.Orders(library, folder / f"{node_id}.orders")
-            self.environment[node_id] = self.orders[node_id].environment
+            self.controls[node_id] = preload.FaultControl(library, folder / f"{node_id}.orders")
+            self.environment[node_id] = self.controls[node_id].environment
         for node_id in self.node_ids if small_disks else ():
             data = self.data_of(node_id)
             data.mkdir(parents=True)
@@ -199,7 +199,7 @@ class Cluster(Scratch):
 
     # -- faults: each method returns once its fault is undone and recorded
 
-    def mended(self, kind: str, target: str, start_ms: int) -> None:
+    def record_fault(self, kind: str, target: str, start_ms: int) -> None:
         """Records a fault that began at `start_ms` and has just ended."""
         self.faults.append(Fault(kind, target, start_ms, boottime_ms()))
 
@@ -216,7 +216,7 @@ class Cluster(Scratch):
         for node_id in node_ids:
             self.start_node(node_id)
         await self.until("the restarted nodes have a leader", lambda: self._follow(node_ids))
-        self.mended(kind, ",".join(node_ids), start_ms)
+        self.record_fault(kind, ",".join(node_ids), start_ms)
 
     async def stop_node(self, node_id: str) -> None:
         """Stops a node as an operator does, and starts it again."""
@@ -228,7 +228,7 @@ class Cluster(Scratch):
             raise DrillFailed(f"{node_id} exited with code {code}:\n{self.tail(node_id)}")
         self.start_node(node_id)
         await self.until("the restarted node has a leader", lambda: self._follow([node_id]))
-        self.mended("restart", node_id, start_ms)
+        self.record_fault("restart", node_id, start_ms)
 
     async def freeze(
         self,
@@ -245,7 +245,7 @@ class Cluster(Scratch):
         if until is not None:
             await self.until(f"freezing {name} has taken effect", until)
         self.signal(name, signal.SIGCONT)
-        self.mended(kind, name, start_ms)
+        self.record_fault(kind, name, start_ms)
 
     async def cut(self, ways: Iterable[tuple[str, str]], *, for_s: float, name: str) -> None:
         """Blocks the leader's traffic in the given directions for a while."""
@@ -254,7 +254,7 @@ class Cluster(Scratch):
         await self.relay.cut(ways)
         await asyncio.sleep(for_s)
         await self.relay.cut([])
-        self.mended("leader cut off", name, start_ms)
+        self.record_fault("leader cut off", name, start_ms)
 
     async def follows_or_ends(self, node_id: str) -> bool:
         """Waits until a started node has a leader or exits. Returns whether it exited."""

@@ -68,7 +68,7 @@ class Scenario:
     Attributes:
         script: injects the faults; the drill ends when it returns.
         small_disks: whether the data of each node is on a small file system of its own.
-        bent: the nodes whose wall clock and disk can be manipulated.
+        injectable: the nodes whose wall clock and disk can be manipulated.
         check: extra checks of the history; yields a message for each failure.
         missing: returns why this machine cannot run the scenario, or an empty string.
         seconds: its approximate duration, for ordering drills and estimating the time left.
@@ -83,7 +83,7 @@ class Scenario:
     workers: int = 2
     relayed: bool = False
     small_disks: bool = False
-    bent: Sequence[str] = ()
+    injectable: Sequence[str] = ()
     settings: str = SETTINGS
     bounds: Bounds = field(default_factory=lambda: Bounds(done_ms=DONE_MS))
     load: bool = True
@@ -94,7 +94,7 @@ class Scenario:
 
 
 @dataclass(frozen=True)
-class Led:
+class LeaderSample:
     """The leader at one instant; `node_id` is empty if there was none."""
 
     time_ms: int
@@ -102,7 +102,7 @@ class Led:
 
 
 @dataclass(frozen=True)
-class Held:
+class DrillResult:
     """The result of a completed drill."""
 
     scenario: Scenario
@@ -110,7 +110,7 @@ class Held:
     history: History
     verdict: Verdict
     figures: Figures
-    leaders: Sequence[Led]
+    leaders: Sequence[LeaderSample]
     duration_s: float
 
 
@@ -138,7 +138,7 @@ class Drill:
         self.reports: list[Report] = []
         self.wrong: list[str] = []  # failure messages from `expect`
         self._first_ms = 0
-        self._leaders: list[Led] = []
+        self._leaders: list[LeaderSample] = []
 
     # -- for scenario scripts
 
@@ -170,7 +170,7 @@ class Drill:
 
     # -- running the drill
 
-    async def hold(self) -> Held:
+    async def run(self) -> DrillResult:
         """Runs the drill and checks its history.
 
         Raises:
@@ -193,7 +193,7 @@ class Drill:
         if self.scenario.check is not None:
             asked = self.scenario.check(self, history)
             verdict.broken.extend(Broken(self.scenario.name, what) for what in asked)
-        return Held(
+        return DrillResult(
             self.scenario,
             self.seed,
             history,
@@ -222,7 +222,7 @@ class Drill:
             folder,
             [f"n{number + 1}" for number in range(scenario.nodes)],
             scenario.settings,
-            bent=scenario.bent,
+            injectable=scenario.injectable,
             relayed=scenario.relayed,
             small_disks=scenario.small_disks,
         )
@@ -271,7 +271,7 @@ class Drill:
                     start_ms = boottime_ms()
                     await asyncio.sleep(1)
                     self.cluster.start_drill_worker(name, SLOTS)
-                    self.cluster.mended("worker died", name, start_ms - 1000)
+                    self.cluster.record_fault("worker died", name, start_ms - 1000)
             await asyncio.sleep(0.2)
 
     async def _note_leaders(self) -> None:
@@ -282,7 +282,7 @@ class Drill:
             said = await asyncio.gather(*map(self.cluster.status, asked))
             leading = [s for s in said if s is not None and s.leader_id == s.node_id]
             newest = max(leading, key=lambda status: status.term, default=None)
-            self._leaders.append(Led(boottime_ms(), newest.node_id if newest else ""))
+            self._leaders.append(LeaderSample(boottime_ms(), newest.node_id if newest else ""))
             await asyncio.sleep(0.5)
 
     async def _end(self) -> list[JobFacts]:

@@ -27,7 +27,7 @@ Assignment = worker_pb2.Assignments.Item
 Lease = worker_pb2.Lease
 
 
-class Rude:
+class FaultyWorker:
     """One misbehaving worker session. Several can share a list of reports.
 
     Args:
@@ -57,7 +57,7 @@ class Rude:
         self._pool: Pool | None = None
         self._stream: SessionStream | None = None
 
-    async def __aenter__(self) -> Rude:
+    async def __aenter__(self) -> FaultyWorker:
         self._pool = Pool(self._nodes)
         async with asyncio.timeout(PATIENCE_S):
             while self._stream is None:

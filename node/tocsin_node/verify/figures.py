@@ -17,7 +17,7 @@ AFTERWARDS_MS = 10_000
 
 
 @dataclass(frozen=True)
-class Asked:
+class GapTargets:
     """The target gaps for one kind of fault, in milliseconds; None means no target."""
 
     write_p50: int | None = None
@@ -36,11 +36,11 @@ class Asked:
 
 
 # These apply to an idle machine. Missing them on a busy one violates no guarantee.
-ASKED: Mapping[str, Asked] = {
-    "leader killed": Asked(write_p50=1200, write_p99=3000, start_p50=1500),
-    "leader frozen": Asked(write_max=5000, start_max=5000),
-    "leader cut off": Asked(write_max=5000, start_max=5000),
-    "restart": Asked(write_max=1000),
+TARGETS: Mapping[str, GapTargets] = {
+    "leader killed": GapTargets(write_p50=1200, write_p99=3000, start_p50=1500),
+    "leader frozen": GapTargets(write_max=5000, start_max=5000),
+    "leader cut off": GapTargets(write_max=5000, start_max=5000),
+    "restart": GapTargets(write_max=1000),
 }
 
 
@@ -89,7 +89,7 @@ class Gaps:
 
     def missed(self) -> str:
         """The figures that exceed their targets; empty if none does."""
-        asked = ASKED.get(self.kind, Asked())
+        asked = TARGETS.get(self.kind, GapTargets())
         found = {
             "write_p50": percentile(self.write, 0.5),
             "write_p99": percentile(self.write, 0.99),

@@ -22,7 +22,15 @@ from tocsin._transport.channel import resolve
 from tocsin._transport.cluster_file import endpoints
 from tocsin.errors import NotFound
 from tocsin_node.verify.cluster import Cluster, DrillFailed
-from tocsin_node.verify.drill import DONE_MS, LEASE_S, RETRY_S, Drill, Held, Planned, Scenario
+from tocsin_node.verify.drill import (
+    DONE_MS,
+    LEASE_S,
+    RETRY_S,
+    Drill,
+    DrillResult,
+    Planned,
+    Scenario,
+)
 from tocsin_node.verify.history import Bounds, Fault, JobFacts, Overlap, Replicas
 from tocsin_node.verify.load import Load
 from tocsin_node.verify.replicas import final_states, read_index
@@ -113,12 +121,12 @@ class LiveDrill(Drill):
         )
         self._seen: dict[str, Run] = {}
 
-    async def hold(self) -> Held:
+    async def run(self) -> DrillResult:
         """Runs the drill. SIGTERM cancels it like Ctrl-C, so that its jobs are deleted."""
         task = asyncio.current_task()
         assert task is not None, "is run by asyncio.run"
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        return await super().hold()
+        return await super().run()
 
     def _make_cluster(self, folder: Path) -> LiveCluster:
         return LiveCluster(folder, self._address, self.namespace)

@@ -14,7 +14,7 @@ from datetime import datetime
 from itertools import chain, groupby
 
 from tocsin.types import AttemptOutcome, OccurrenceOutcome
-from tocsin_node.verify.drill import Held, Led
+from tocsin_node.verify.drill import DrillResult, LeaderSample
 from tocsin_node.verify.history import Fault, History
 
 WIDTH, LEFT, RIGHT = 1000, 110, 12
@@ -61,15 +61,15 @@ class Scale:
         return f"x='{left}' width='{max(self.x(end_ms) - left, 2):.1f}'"
 
 
-def picture(held: Held) -> str:
+def picture(result: DrillResult) -> str:
     """An SVG element; empty if no handler was ever called."""
-    history = held.history
+    history = result.history
     starts = [each.start_ms for each in history.executions]
     if not starts:
         return ""
     scale = Scale(min(starts) - 1000, max(starts) + 1000)
     above = _rows(_faults(history.faults))
-    below = _rows(_without_run(history)) | {"leader": list(_leaders(held.leaders))}
+    below = _rows(_without_run(history)) | {"leader": list(_leaders(result.leaders))}
     plot_y = len(above) * ROW
     below_y = plot_y + PLOT
     end_y = below_y + len(below) * ROW
@@ -136,7 +136,7 @@ def _without_run(history: History) -> Iterator[tuple[str, Bar]]:
                 yield kept.outcome.lower(), Bar(start_ms, end_ms, job.name, WITHOUT_RUN)
 
 
-def _leaders(seen: Sequence[Led]) -> Iterator[Bar]:
+def _leaders(seen: Sequence[LeaderSample]) -> Iterator[Bar]:
     """A bar for each period in which the same node was seen to lead."""
     nodes = sorted({led.node_id for led in seen if led.node_id})
     spans = [(node_id, next(found).time_ms) for node_id, found in groupby(seen, _node_id)]
@@ -147,7 +147,7 @@ def _leaders(seen: Sequence[Led]) -> Iterator[Bar]:
             yield Bar(start_ms, end_ms, node_id, colour)
 
 
-def _node_id(led: Led) -> str:
+def _node_id(led: LeaderSample) -> str:
     return led.node_id
 
 

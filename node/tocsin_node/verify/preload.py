@@ -37,7 +37,7 @@ def build(folder: Path) -> Path:
     return library
 
 
-class Orders:
+class FaultControl:
     """One process's fault settings, in shared memory. Changes apply from its next call."""
 
     def __init__(self, library: Path, file: Path) -> None:

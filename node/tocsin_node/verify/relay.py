@@ -88,7 +88,9 @@ class Relay:
         """Blocks traffic in exactly these directions. An empty list heals all cuts."""
         await self._tell({"cut": sorted(ways)})
 
-    async def weather(self, *, delay_ms: int = 0, jitter_ms: int = 0, loss: float = 0) -> None:
+    async def set_conditions(
+        self, *, delay_ms: int = 0, jitter_ms: int = 0, loss: float = 0
+    ) -> None:
         """Sets the latency, jitter and packet loss of all links."""
         await self._tell({"delay_ms": delay_ms, "jitter_ms": jitter_ms, "loss": loss})
 
@@ -104,7 +106,7 @@ class Relay:
             raise ConnectionError(f"the network relay exited: see {self._log}")
 
 
-class _Relaying:
+class _RelayServer:
     """The server that runs inside the relay process."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
@@ -204,4 +206,4 @@ def _set_event() -> asyncio.Event:
 
 
 if __name__ == "__main__":
-    asyncio.run(_Relaying(Route(**route) for route in json.loads(sys.argv[1])).run())
+    asyncio.run(_RelayServer(Route(**route) for route in json.loads(sys.argv[1])).run())

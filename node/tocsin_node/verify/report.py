@@ -9,8 +9,8 @@ from typing import Any
 
 from tocsin_node.verify import picture
 from tocsin_node.verify.checker import RULES
-from tocsin_node.verify.drill import Held
-from tocsin_node.verify.figures import ASKED, gaps_by_fault, percentile
+from tocsin_node.verify.drill import DrillResult
+from tocsin_node.verify.figures import TARGETS, gaps_by_fault, percentile
 
 PROMISES: Mapping[str, str] = {
     name: (rule.__doc__ or "").strip().splitlines()[0] for name, rule in RULES.items()
@@ -29,46 +29,46 @@ STYLE = (
 )
 
 
-def table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
+def table(drills: Sequence[DrillResult]) -> list[tuple[str, ...]]:
     """One row for each scenario, over all its seeds, under a row of titles.
 
     Gaps are the median and the longest, lateness is the 99th percentile; seconds.
     """
     titles = ("scenario", "seeds", "due", "runs", "write gap", "start gap", "late")
     rows: list[tuple[str, ...]] = [(*titles, "failed")]
-    for name in dict.fromkeys(held.scenario.name for held in drills):
-        found = [held for held in drills if held.scenario.name == name]
+    for name in dict.fromkeys(result.scenario.name for result in drills):
+        found = [result for result in drills if result.scenario.name == name]
         rows.append(
             (
                 name,
                 str(len(found)),
-                str(sum(held.verdict.counted["occurrences"] for held in found)),
-                str(sum(held.verdict.counted["runs"] for held in found)),
-                _worst(gap for held in found for gap in _all(held.figures.write_gap_ms)),
-                _worst(gap for held in found for gap in _all(held.figures.start_gap_ms)),
-                _s(max(percentile(held.figures.lateness_ms, 0.99) for held in found)),
-                str(sum(len(held.verdict.broken) for held in found)),
+                str(sum(result.verdict.counted["occurrences"] for result in found)),
+                str(sum(result.verdict.counted["runs"] for result in found)),
+                _worst(gap for result in found for gap in _all(result.figures.write_gap_ms)),
+                _worst(gap for result in found for gap in _all(result.figures.start_gap_ms)),
+                _s(max(percentile(result.figures.lateness_ms, 0.99) for result in found)),
+                str(sum(len(result.verdict.broken) for result in found)),
             )
         )
     return rows
 
 
-def rule_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
+def rule_table(drills: Sequence[DrillResult]) -> list[tuple[str, ...]]:
     """A row with the verdict of each rule, and of each scenario whose own checks failed."""
-    asked = {held.scenario.name: held.scenario.summary for held in drills}
+    asked = {result.scenario.name: result.scenario.summary for result in drills}
     rows: list[tuple[str, ...]] = [("verdict", "check")]
     for name, what in {**PROMISES, **asked}.items():
-        count = sum(broken.rule == name for held in drills for broken in held.verdict.broken)
+        count = sum(broken.rule == name for result in drills for broken in result.verdict.broken)
         if count or name in PROMISES:
             rows.append((f"{count} failed" if count else "passed", what))
     return rows
 
 
-def fault_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
+def fault_table(drills: Sequence[DrillResult]) -> list[tuple[str, ...]]:
     """One row for each kind of fault, over all drills; gaps as p50, p99, longest."""
     rows: list[tuple[str, ...]] = [("fault", "count", "write gap", "start gap", "target", "")]
-    for gaps in gaps_by_fault(held.figures for held in drills):
-        asked = ASKED.get(gaps.kind)
+    for gaps in gaps_by_fault(result.figures for result in drills):
+        asked = TARGETS.get(gaps.kind)
         missed = gaps.missed()
         verdict = f"missed: {missed}" if missed else "met"
         rows.append(
@@ -84,14 +84,14 @@ def fault_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
     return rows
 
 
-def as_json(drills: Sequence[Held]) -> dict[str, Any]:
+def as_json(drills: Sequence[DrillResult]) -> dict[str, Any]:
     """Everything that was counted, in plain values."""
     return {
-        "ok": all(held.verdict.ok for held in drills),
-        "occurrences": sum(held.verdict.counted["occurrences"] for held in drills),
-        "broken": sum(len(held.verdict.broken) for held in drills),
+        "ok": all(result.verdict.ok for result in drills),
+        "occurrences": sum(result.verdict.counted["occurrences"] for result in drills),
+        "broken": sum(len(result.verdict.broken) for result in drills),
         "rules": {
-            name: sum(broken.rule == name for held in drills for broken in held.verdict.broken)
+            name: sum(broken.rule == name for result in drills for broken in result.verdict.broken)
             for name in PROMISES
         },
         "faults": {
@@ -99,37 +99,37 @@ def as_json(drills: Sequence[Held]) -> dict[str, Any]:
                 "count": gaps.count,
                 "write_gap_ms": _percentiles(gaps.write),
                 "start_gap_ms": _percentiles(gaps.start),
-                "asked": str(ASKED.get(gaps.kind, "")),
+                "asked": str(TARGETS.get(gaps.kind, "")),
                 "missed": gaps.missed(),
             }
-            for gaps in gaps_by_fault(held.figures for held in drills)
+            for gaps in gaps_by_fault(result.figures for result in drills)
         },
         "drills": [
             {
-                "scenario": held.scenario.name,
-                "seed": held.seed,
-                "duration_s": round(held.duration_s, 1),
-                "ok": held.verdict.ok,
-                "broken": [str(broken) for broken in held.verdict.broken],
-                **held.verdict.counted,
-                "write_gap_ms": held.figures.write_gap_ms,
-                "start_gap_ms": held.figures.start_gap_ms,
-                "lateness_ms": _percentiles(held.figures.lateness_ms),
-                "elections": len(elections(held)),
-                "faults": [vars(fault) for fault in held.history.faults],
+                "scenario": result.scenario.name,
+                "seed": result.seed,
+                "duration_s": round(result.duration_s, 1),
+                "ok": result.verdict.ok,
+                "broken": [str(broken) for broken in result.verdict.broken],
+                **result.verdict.counted,
+                "write_gap_ms": result.figures.write_gap_ms,
+                "start_gap_ms": result.figures.start_gap_ms,
+                "lateness_ms": _percentiles(result.figures.lateness_ms),
+                "elections": len(elections(result)),
+                "faults": [vars(fault) for fault in result.history.faults],
             }
-            for held in drills
+            for result in drills
         ],
     }
 
 
-def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
+def as_html(drills: Sequence[DrillResult], not_held: Sequence[str] = ()) -> str:
     """A self-contained page with the verdicts, the tables and each drill's timeline.
 
     Args:
         not_held: messages about drills that were skipped or could not be completed.
     """
-    broken = sum(len(held.verdict.broken) for held in drills)
+    broken = sum(len(result.verdict.broken) for result in drills)
     parts = [
         "<!doctype html><html lang='en'><meta charset='utf-8'>",
         "<meta name='viewport' content='width=device-width'><title>Tocsin fault tests</title>",
@@ -143,9 +143,9 @@ def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
         " time. Dark attempts succeeded. Red ones failed, lost their lease or were cancelled."
         " Hover over a bar for details.</p>",
     ]
-    for name in dict.fromkeys(held.scenario.name for held in drills):
-        found = [held for held in drills if held.scenario.name == name]
-        is_open = len(drills) <= OPEN_MAX or not all(held.verdict.ok for held in found)
+    for name in dict.fromkeys(result.scenario.name for result in drills):
+        found = [result for result in drills if result.scenario.name == name]
+        is_open = len(drills) <= OPEN_MAX or not all(result.verdict.ok for result in found)
         # The id is inside the <details>, so that following a link expands it.
         parts.append(
             f"<details{' open' * is_open}><summary><b>{html.escape(name)}</b>:"
@@ -155,29 +155,29 @@ def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
     return "".join(parts) + "</html>\n"
 
 
-def _conclusion(drills: Sequence[Held], broken: int) -> str:
-    occurrences = sum(held.verdict.counted["occurrences"] for held in drills)
-    runs = sum(held.verdict.counted["runs"] for held in drills)
+def _conclusion(drills: Sequence[DrillResult], broken: int) -> str:
+    occurrences = sum(result.verdict.counted["occurrences"] for result in drills)
+    runs = sum(result.verdict.counted["runs"] for result in drills)
     verdict = f"{broken:,} checks failed" if broken else "all checks passed"
     return f"Tests: {len(drills)}, occurrences: {occurrences:,}, runs: {runs:,}. Result: {verdict}."
 
 
-def _section(held: Held) -> str:
-    verdict = held.verdict
+def _section(result: DrillResult) -> str:
+    verdict = result.verdict
     counted = ", ".join(
         f"{count:,} {name.replace('_', ' ')}" for name, count in verdict.counted.items()
     )
     broken = "".join(f"<li>{html.escape(str(each))}</li>" for each in verdict.broken[:BROKEN_SHOWN])
     return (
-        f"<h3>Seed {held.seed}: <span class='{'ok' if verdict.ok else 'no'}'>"
+        f"<h3>Seed {result.seed}: <span class='{'ok' if verdict.ok else 'no'}'>"
         f"{'passed' if verdict.ok else f'{len(verdict.broken):,} failed'}</span></h3>"
-        f"<ul class='no'>{broken}</ul>{picture.picture(held)}<p class='small'>{counted}</p>"
+        f"<ul class='no'>{broken}</ul>{picture.picture(result)}<p class='small'>{counted}</p>"
     )
 
 
-def elections(held: Held) -> list[str]:
+def elections(result: DrillResult) -> list[str]:
     """The sequence of leaders that the drill observed."""
-    seen = [led.node_id for led in held.leaders if led.node_id]
+    seen = [led.node_id for led in result.leaders if led.node_id]
     return [node_id for node_id, _ in groupby(seen)]
 
 

@@ -30,7 +30,7 @@ from tocsin import TocsinError
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.verify import report
 from tocsin_node.verify.cluster import DrillFailed
-from tocsin_node.verify.drill import Drill, Held
+from tocsin_node.verify.drill import Drill, DrillResult
 from tocsin_node.verify.live import LiveDrill, addresses
 from tocsin_node.verify.preload import NoCompiler
 from tocsin_node.verify.scenarios import SCENARIOS
@@ -65,11 +65,11 @@ class Task:
     name: str
     seed: int
     keep: bool
-    side_by_side: bool
+    parallel: bool
 
 
 @dataclass(frozen=True)
-class NotHeld:
+class NotRun:
     """A drill without a result, and why. `skipped` means that this machine cannot run it."""
 
     task: Task
@@ -88,11 +88,11 @@ def main(options: Options) -> int:
         return 0
     if options.live:
         return _live(options, console)
-    found: list[Held | NotHeld] = []
+    found: list[DrillResult | NotRun] = []
     began = time.monotonic()
     tasks, left_s = _plan(options, found, console)
     at_once = options.at_once
-    holding = _side_by_side(iter(tasks), at_once) if at_once > 1 else map(_hold, tasks)
+    holding = _in_parallel(iter(tasks), at_once) if at_once > 1 else map(_run_task, tasks)
     try:
         for each in holding:
             found.append(each)
@@ -104,14 +104,14 @@ def main(options: Options) -> int:
         console.print("interrupted; results so far:")
         if not options.minutes:
             done = {(_name(each), _seed(each)) for each in found}
-            found += [NotHeld(t, "interrupted") for t in tasks if (t.name, t.seed) not in done]
+            found += [NotRun(t, "interrupted") for t in tasks if (t.name, t.seed) not in done]
     # Parallel drills finish out of order.
     found.sort(key=lambda each: list(SCENARIOS).index(_name(each)))
     return _finish(found, options, console, took_s=time.monotonic() - began)
 
 
 def _plan(
-    options: Options, found: Sequence[Held | NotHeld], console: Console
+    options: Options, found: Sequence[DrillResult | NotRun], console: Console
 ) -> tuple[Iterable[Task], Callable[[], float]]:
     """Returns the drills to run, and a function that estimates the seconds left.
 
@@ -129,7 +129,7 @@ def _plan(
 
         def goes_on(_: Task) -> bool:
             """True until the time is up, unless no scenario can run on this machine."""
-            can = len(found) < len(names) or any(isinstance(each, Held) for each in found)
+            can = len(found) < len(names) or any(isinstance(each, DrillResult) for each in found)
             return can and time.monotonic() < ends
 
         console.print(f"running for {options.minutes:g} minutes, starting with seed {options.seed}")
@@ -150,13 +150,13 @@ def _plan(
     return tasks, left_s
 
 
-def _side_by_side(tasks: Iterator[Task], at_once: int) -> Iterator[Held | NotHeld]:
+def _in_parallel(tasks: Iterator[Task], at_once: int) -> Iterator[DrillResult | NotRun]:
     """Runs each drill in its own process, so that their clients do not delay each other."""
     pool = ProcessPoolExecutor(at_once, multiprocessing.get_context("spawn"), max_tasks_per_child=1)
-    held: set[Future[Held | NotHeld]] = set()
+    held: set[Future[DrillResult | NotRun]] = set()
     try:
         while True:
-            held.update(pool.submit(_hold, task) for task in islice(tasks, at_once - len(held)))
+            held.update(pool.submit(_run_task, task) for task in islice(tasks, at_once - len(held)))
             if not held:
                 return
             done, held = wait(held, return_when=FIRST_COMPLETED)
@@ -166,17 +166,17 @@ def _side_by_side(tasks: Iterator[Task], at_once: int) -> Iterator[Held | NotHel
         pool.shutdown(wait=True, cancel_futures=True)
 
 
-def _hold(task: Task) -> Held | NotHeld:
+def _run_task(task: Task) -> DrillResult | NotRun:
     """Runs one drill. Returns its result, or why there is none."""
     use_packaged_zones()
     scenario = SCENARIOS[task.name]
     console = _console()
-    who = f"{task.name} {task.seed}: " if task.side_by_side else ""
+    who = f"{task.name} {task.seed}: " if task.parallel else ""
     console.print(f"[bold]{task.name}[/bold], seed {task.seed}: {scenario.summary}")
     missing = scenario.missing() if scenario.missing is not None else ""
     if missing:
         console.print(f"[yellow]skipped:[/yellow] {who}{escape(missing)}")
-        return NotHeld(task, missing, skipped=True)
+        return NotRun(task, missing, skipped=True)
     return _report(task, console, who, partial(scenario.drill or Drill, scenario, task.seed))
 
 
@@ -185,7 +185,7 @@ def _report(
     console: Console,
     who: str,
     make: Callable[[Path, Callable[[str], None]], Drill],
-) -> Held | NotHeld:
+) -> DrillResult | NotRun:
     """Runs a drill in a temporary folder, which is kept after a failure or with --keep."""
     folder = Path(tempfile.mkdtemp(prefix=f"tocsin-verify-{task.name}-"))
     began = time.monotonic()
@@ -194,11 +194,11 @@ def _report(
         console.print(f"[dim]{time.monotonic() - began:5.1f} s[/dim]  {who}{text}")
 
     try:
-        held = asyncio.run(make(folder, say).hold())
+        held = asyncio.run(make(folder, say).run())
     except (DrillFailed, NoCompiler) as failure:
         console.print(f"[red]could not run:[/red] {who}{escape(str(failure))}")
         console.print(f"logs are kept in {folder}")
-        return NotHeld(task, str(failure).splitlines()[0])
+        return NotRun(task, str(failure).splitlines()[0])
     for broken in held.verdict.broken[:BROKEN_SHOWN]:
         console.print(f"[red]failed:[/red] {who}{escape(str(broken))}")
     counted = ", ".join(f"{key} {value}" for key, value in held.verdict.counted.items())
@@ -216,11 +216,11 @@ def _live(options: Options, console: Console) -> int:
     namespace = options.namespace or f"verify-{secrets.token_hex(4)}"
     seconds = (options.minutes or LIVE_MINUTES) * 60
     began = time.monotonic()
-    found: list[Held | NotHeld] = []
+    found: list[DrillResult | NotRun] = []
     try:
         everybody = asyncio.run(addresses(options.live))
         console.print(f"[bold]live[/bold] at {everybody}, in the namespace {namespace}")
-        task = Task("live", options.seed, options.keep, side_by_side=False)
+        task = Task("live", options.seed, options.keep, parallel=False)
         make = partial(_live_drill, everybody, options.seed, namespace, seconds)
         found.append(_report(task, console, "", make))
     except (KeyboardInterrupt, asyncio.CancelledError):
@@ -242,15 +242,15 @@ def _live_drill(  # noqa: PLR0917  # what is known first comes first
 
 
 def _finish(
-    found: Sequence[Held | NotHeld],
+    found: Sequence[DrillResult | NotRun],
     options: Options,
     console: Console,
     *,
     took_s: float,
 ) -> int:
-    drills = [each for each in found if isinstance(each, Held)]
-    skipped = [each for each in found if isinstance(each, NotHeld) and each.skipped]
-    failed = [each for each in found if isinstance(each, NotHeld) and not each.skipped]
+    drills = [each for each in found if isinstance(each, DrillResult)]
+    skipped = [each for each in found if isinstance(each, NotRun) and each.skipped]
+    failed = [each for each in found if isinstance(each, NotRun) and not each.skipped]
     if drills:
         show(drills, console)
     not_held = [f"skipped: {each}" for each in skipped]
@@ -274,7 +274,7 @@ def _finish(
     return 0 if ok else 1
 
 
-def show(drills: Sequence[Held], console: Console) -> None:
+def show(drills: Sequence[DrillResult], console: Console) -> None:
     """Prints the result tables, within 80 columns."""
     for verdict, what in report.rule_table(drills)[1:]:
         colour = "green" if verdict == "passed" else "red"
@@ -293,7 +293,7 @@ def show(drills: Sequence[Held], console: Console) -> None:
 
 
 def write_reports(
-    drills: Sequence[Held],
+    drills: Sequence[DrillResult],
     everything: dict[str, object],
     not_held: Sequence[str],
     options: Options,
@@ -328,9 +328,9 @@ def _console() -> Console:
     return Console(stderr=True, highlight=False, soft_wrap=True)
 
 
-def _name(each: Held | NotHeld) -> str:
-    return each.scenario.name if isinstance(each, Held) else each.task.name
+def _name(each: DrillResult | NotRun) -> str:
+    return each.scenario.name if isinstance(each, DrillResult) else each.task.name
 
 
-def _seed(each: Held | NotHeld) -> int:
-    return each.seed if isinstance(each, Held) else each.task.seed
+def _seed(each: DrillResult | NotRun) -> int:
+    return each.seed if isinstance(each, DrillResult) else each.task.seed

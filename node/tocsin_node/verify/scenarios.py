@@ -181,15 +181,15 @@ async def one_way_cuts(drill: Drill) -> None:
         await drill.rest(6)
 
 
-async def bad_weather(drill: Drill) -> None:
+async def slow_network(drill: Drill) -> None:
     relay = drill.cluster.relay
     assert relay is not None, "this scenario has links"
     drill.say("adding 20 ms latency and 2% packet loss between nodes")
-    await relay.weather(delay_ms=20, jitter_ms=15, loss=0.02)
+    await relay.set_conditions(delay_ms=20, jitter_ms=15, loss=0.02)
     await drill.rest(10)
     await kill_leader(drill, down_s=2)
     await drill.rest(10)
-    await relay.weather()
+    await relay.set_conditions()
 
 
 async def rolling_restart(drill: Drill) -> None:
@@ -224,7 +224,7 @@ async def two_of_five_gone(drill: Drill) -> None:
         drill.cluster.kill(node_id)
     start_ms = drill.now_ms()
     await drill.cluster.leader()
-    drill.cluster.mended("two killed", f"{leader},{others[0]}", start_ms)
+    drill.cluster.record_fault("two killed", f"{leader},{others[0]}", start_ms)
     await drill.rest(15)
 
 
@@ -246,17 +246,17 @@ async def repeated_reports(drill: Drill) -> None:
     done: list[faulty_worker.Assignment] = []
     stale: list[faulty_worker.Assignment] = []
 
-    async def once(worker: faulty_worker.Rude, other: faulty_worker.Rude) -> None:
+    async def once(worker: faulty_worker.FaultyWorker, other: faulty_worker.FaultyWorker) -> None:
         await drill.load.trigger("rude", client, job)
         item = await worker.take()
         worker.work(target, item)
-        await _told(drill, worker, item, "APPLIED")
+        await _expect_answer(drill, worker, item, "APPLIED")
         for again in (worker, other):
-            await _told(drill, again, item, "ALREADY_APPLIED")
-        await _told(drill, worker, item, "FENCED", error="after the success")
+            await _expect_answer(drill, again, item, "ALREADY_APPLIED")
+        await _expect_answer(drill, worker, item, "FENCED", error="after the success")
         done.append(item)
 
-    async def after_lease_loss(worker: faulty_worker.Rude) -> None:
+    async def after_lease_loss(worker: faulty_worker.FaultyWorker) -> None:
         await drill.load.trigger("rude", client, job)
         old = await worker.take()
         await drill.rest(1)  # let heartbeats confirm the lease before dropping it
@@ -267,17 +267,17 @@ async def repeated_reports(drill: Drill) -> None:
             new.lease.fencing_token > old.lease.fencing_token,
             "the reassigned run has no newer token",
         )
-        await _told(drill, worker, old, "FENCED", current=new.lease.fencing_token)
+        await _expect_answer(drill, worker, old, "FENCED", current=new.lease.fencing_token)
         worker.work(target, new)
-        await _told(drill, worker, new, "APPLIED")
-        await _told(drill, worker, old, "FENCED", current=new.lease.fencing_token)
+        await _expect_answer(drill, worker, new, "APPLIED")
+        await _expect_answer(drill, worker, old, "FENCED", current=new.lease.fencing_token)
         done.append(new)
         stale.append(old)
 
     try:
         drill.say("sending reports twice, and from another worker")
-        async with faulty_worker.Rude(nodes, drill.reports) as worker:
-            async with faulty_worker.Rude(nodes, drill.reports, slots=0) as idle:
+        async with faulty_worker.FaultyWorker(nodes, drill.reports) as worker:
+            async with faulty_worker.FaultyWorker(nodes, drill.reports, slots=0) as idle:
                 for _ in range(5):
                     await once(worker, idle)
             drill.say("sending reports after their leases expired")
@@ -285,30 +285,32 @@ async def repeated_reports(drill: Drill) -> None:
                 await after_lease_loss(worker)
         drill.say("disconnecting a worker before it acknowledges a run")
         await drill.load.trigger("rude", client, job)
-        async with faulty_worker.Rude(nodes, drill.reports, silent=True) as worker:
+        async with faulty_worker.FaultyWorker(nodes, drill.reports, silent=True) as worker:
             dropped = await worker.take()
-        async with faulty_worker.Rude(nodes, drill.reports) as worker:
+        async with faulty_worker.FaultyWorker(nodes, drill.reports) as worker:
             again = await worker.take()
             drill.expect(again.lease.run == dropped.lease.run, "the dropped run was not reassigned")
             drill.expect(again.lease.attempt == 1, f"{again.lease.run} used up an attempt")
             worker.work(target, again)
-            await _told(drill, worker, again, "APPLIED")
-            await _told(drill, worker, dropped, "FENCED", current=again.lease.fencing_token)
+            await _expect_answer(drill, worker, again, "APPLIED")
+            await _expect_answer(
+                drill, worker, dropped, "FENCED", current=again.lease.fencing_token
+            )
             done.append(again)
             stale.append(dropped)
         await kill_leader(drill, down_s=1, why=" and resending all reports to the next leader")
-        async with faulty_worker.Rude(nodes, drill.reports) as worker:
+        async with faulty_worker.FaultyWorker(nodes, drill.reports) as worker:
             for item in done:
-                await _told(drill, worker, item, "ALREADY_APPLIED")
+                await _expect_answer(drill, worker, item, "ALREADY_APPLIED")
             for item in stale:
-                await _told(drill, worker, item, "FENCED")
+                await _expect_answer(drill, worker, item, "FENCED")
     finally:
         target.close()
 
 
-async def _told(
+async def _expect_answer(
     drill: Drill,
-    worker: faulty_worker.Rude,
+    worker: faulty_worker.FaultyWorker,
     item: faulty_worker.Assignment,
     wanted: str,
     *,
@@ -368,12 +370,12 @@ async def full_disk(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"the disk of {leader} is full")
-    drill.cluster.orders[leader].fill_disk(True)
+    drill.cluster.controls[leader].fill_disk(True)
     await _another_leads(drill, leader)
     await drill.rest(8)
-    drill.cluster.orders[leader].fill_disk(False)
+    drill.cluster.controls[leader].fill_disk(False)
     await _was_up(drill, leader)
-    drill.cluster.mended("disk full", leader, start_ms)
+    drill.cluster.record_fault("disk full", leader, start_ms)
     await drill.rest(5)
 
 
@@ -391,7 +393,7 @@ async def full_file_system(drill: Drill) -> None:
     await drill.rest(8)
     ballast.unlink()
     await _was_up(drill, leader)
-    drill.cluster.mended("disk full", leader, start_ms)
+    drill.cluster.record_fault("disk full", leader, start_ms)
     await drill.rest(5)
 
 
@@ -434,7 +436,7 @@ async def few_descriptors(drill: Drill) -> None:
         drill.say(f"{leader} exited; restarting it")
         drill.cluster.start_node(leader)
     await drill.settle()
-    drill.cluster.mended("few descriptors", leader, start_ms)
+    drill.cluster.record_fault("few descriptors", leader, start_ms)
     await drill.rest(5)
 
 
@@ -449,7 +451,7 @@ async def little_cpu(drill: Drill) -> None:
         await drill.rest(0.08)
         drill.cluster.signal(leader, signal.SIGCONT)
         await drill.rest(0.02)
-    drill.cluster.mended("little CPU", leader, start_ms)
+    drill.cluster.record_fault("little CPU", leader, start_ms)
     await drill.rest(5)
 
 
@@ -483,7 +485,7 @@ async def damaged_files(drill: Drill) -> None:
             drill.cluster.start_node(node_id, "--rejoin")
             again = f"{node_id} can vote again"
             await drill.cluster.until(again, partial(_votes, drill, node_id))
-        drill.cluster.mended("file damaged", node_id, start_ms)
+        drill.cluster.record_fault("file damaged", node_id, start_ms)
         await drill.rest(4)
 
 
@@ -575,14 +577,14 @@ async def slow_disk(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"each sync of {leader} takes 2 s longer")
-    drill.cluster.orders[leader].slow_disk(2.0)
+    drill.cluster.controls[leader].slow_disk(2.0)
     await drill.rest(10)
-    drill.cluster.orders[leader].slow_disk(0)
-    drill.cluster.mended("slow disk", leader, start_ms)
+    drill.cluster.controls[leader].slow_disk(0)
+    drill.cluster.record_fault("slow disk", leader, start_ms)
     await drill.rest(6)
 
 
-async def handed_round(drill: Drill) -> None:
+async def repeated_transfers(drill: Drill) -> None:
     drill.say("transferring leadership 100 times")
     leader = await drill.cluster.leader()
     for _ in range(100):
@@ -608,11 +610,11 @@ async def clocks_stepped(drill: Drill) -> None:
         node = leader if ahead else drill.random.choice(others)
         start_ms = drill.now_ms()
         drill.say(f"stepping the wall clock of {node} by {hours:+} h{' (the leader)' * ahead}")
-        drill.cluster.orders[node].step_clock(hours * 3600)
+        drill.cluster.controls[node].step_clock(hours * 3600)
         await drill.rest(6)
-        drill.cluster.orders[node].step_clock(0)
+        drill.cluster.controls[node].step_clock(0)
         await drill.rest(3)
-        drill.cluster.mended("clock stepped", node, start_ms)
+        drill.cluster.record_fault("clock stepped", node, start_ms)
 
 
 async def as_shipped(drill: Drill) -> None:
@@ -628,17 +630,17 @@ async def failing_disk(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"the disk of {leader} fails")
-    drill.cluster.orders[leader].fail_disk(5)
+    drill.cluster.controls[leader].fail_disk(5)
     process = drill.cluster.processes[leader]
 
     async def stopped() -> bool:
         return process.poll() is not None
 
     await drill.cluster.until(f"{leader} stops", stopped)
-    drill.cluster.orders[leader].fail_disk(0)
+    drill.cluster.controls[leader].fail_disk(0)
     drill.cluster.start_node(leader)
     await drill.settle()
-    drill.cluster.mended("disk failed", leader, start_ms)
+    drill.cluster.record_fault("disk failed", leader, start_ms)
     await drill.rest(6)
 
 
@@ -703,7 +705,11 @@ SCENARIOS: Mapping[str, Scenario] = {
             relayed=True,
         ),
         Scenario(
-            "bad-weather", "the network is slow and drops packets", bad_weather, MIXED, relayed=True
+            "bad-weather",
+            "the network is slow and drops packets",
+            slow_network,
+            MIXED,
+            relayed=True,
         ),
         Scenario("rolling-restart", "each node is restarted in turn", rolling_restart, MIXED),
         Scenario("leader-frozen", "the leader is frozen twice", leader_frozen, MIXED),
@@ -738,7 +744,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             "the leader cannot allocate disk space",
             full_disk,
             MIXED,
-            bent=("n1", "n2", "n3"),
+            injectable=("n1", "n2", "n3"),
         ),
         Scenario(
             "full-file-system",
@@ -839,12 +845,12 @@ SCENARIOS: Mapping[str, Scenario] = {
             "the leader's disk takes 2 s for each sync",
             slow_disk,
             MIXED,
-            bent=("n1", "n2", "n3"),
+            injectable=("n1", "n2", "n3"),
         ),
         Scenario(
             "handed-round",
             "leadership is transferred 100 times",
-            handed_round,
+            repeated_transfers,
             MIXED,
             check=every_second_ran_soon,
             seconds=95,
@@ -854,7 +860,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             "leader and follower wall clocks jump six hours forward and back",
             clocks_stepped,
             MIXED,
-            bent=("n1", "n2", "n3"),
+            injectable=("n1", "n2", "n3"),
             seconds=55,
         ),
         Scenario(
@@ -871,7 +877,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             "the leader's disk fails",
             failing_disk,
             MIXED,
-            bent=("n1", "n2", "n3"),
+            injectable=("n1", "n2", "n3"),
         ),
         shard_scenarios.SHARDS,
         shard_scenarios.FROZEN_SHARD,

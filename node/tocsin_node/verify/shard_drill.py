@@ -95,7 +95,7 @@ class ShardCluster(Cluster):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGCONT)
         await self.until_whole([shard])
-        self.mended("shard frozen", f"shard {shard}", start_ms)
+        self.record_fault("shard frozen", f"shard {shard}", start_ms)
 
 
 class ShardDrill(Drill):

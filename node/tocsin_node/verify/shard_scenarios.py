@@ -66,7 +66,7 @@ async def aim(drill: ShardDrill, shard: int, *, whole_node: bool = False) -> Kil
             await cluster.until(f"{leader} has restarted shard {shard}", is_restarted)
         await cluster.until_whole(drill.shards)
         if not whole_node:
-            cluster.mended("shard leader killed", f"{leader}, shard {shard}", start_ms)
+            cluster.record_fault("shard leader killed", f"{leader}, shard {shard}", start_ms)
 
     return kill
 
@@ -92,7 +92,7 @@ async def add_shard(drill: ShardDrill, kill: Kill | None = None) -> None:
     await cluster.until(f"shard {shard} is active", is_active, patience_s=180, every_s=0.5)
     drill.shards.append(shard)
     await cluster.until_whole(drill.shards)
-    cluster.mended("shard added", f"shard {shard}", start_ms)
+    cluster.record_fault("shard added", f"shard {shard}", start_ms)
 
 
 async def move(drill: ShardDrill, namespace: str, to: int, kill: Kill | None = None) -> None:
@@ -108,7 +108,7 @@ async def move(drill: ShardDrill, namespace: str, to: int, kill: Kill | None = N
     else:
         raise DrillFailed(f"{MOVE_TRIES} moves of {namespace} were aborted: {ended.detail}")
     drill.owners[namespace] = to
-    drill.cluster.mended("move", f"{namespace} to shard {to}", start_ms)
+    drill.cluster.record_fault("move", f"{namespace} to shard {to}", start_ms)
     await until_executed(
         drill,
         f"{namespace} writes to the target from shard {to}",
