@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tocsin_node.raft import _frames
+from tocsin_node.raft import _frames, _link
 from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
 from tocsin_node.raft._poller import LoopPoller
@@ -264,7 +264,7 @@ async def test_a_link_without_traffic_stays_and_a_silent_one_ends(new_end, monke
 
 
 async def test_a_peer_that_does_not_read_is_dropped_and_costs_no_more(new_end, monkeypatch):
-    monkeypatch.setattr(transport_module, "SEND_LIMIT_BYTES", 3 * 1024 * 1024)
+    monkeypatch.setattr(_link, "SEND_LIMIT_BYTES", 3 * 1024 * 1024)
     one = new_end("n1")
     two = new_end("n2")
     await new_end.until(lambda: one.linked("n2") and two.linked("n1"))
@@ -574,7 +574,7 @@ async def test_callers_that_say_nothing_make_room_for_others(new_end, caplog):
 
 
 async def test_a_caller_that_says_nothing_is_dropped_in_time(new_end, monkeypatch):
-    monkeypatch.setattr(transport_module, "GREETING_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(_link, "GREETING_TIMEOUT_S", 0.3)
     one = new_end("n1")
     reader, writer = await connect(one.address)
     assert await ended(reader) == b""

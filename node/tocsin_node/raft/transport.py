@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import collections
 import dataclasses
-import enum
 import errno
 import ipaddress
 import logging
@@ -31,8 +30,9 @@ import pysyncobj.transport
 
 from tocsin_node.raft import _frames
 from tocsin_node.raft._dialer import Dialer, Unreachable
-from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
-from tocsin_node.raft._poller import READ, WRITE, LoopPoller
+from tocsin_node.raft._frames import Message
+from tocsin_node.raft._link import KEEP_ALIVE, PeerLink, Refusal
+from tocsin_node.raft._poller import READ, LoopPoller
 from tocsin_node.raft.errors import (
     AddressInUse,
     AddressRefused,
@@ -47,20 +47,13 @@ from tocsin_node.runtime.tasks import essential, keep_running
 from tocsin_node.security import certs
 from tocsin_node.security.certs import NodeName
 
-# Time limit for the TLS handshake and the exchange of hellos.
-GREETING_TIMEOUT_S = 5.0
 # Maximum incoming connections that have not sent a hello. Above it, the oldest is closed.
 GREETING_LINKS_MAX = 32
 # How often links are looked at for silence and for peers that do not read.
 WATCH_PERIOD_S = 0.25
 # No more log entries are sent on a link while this many bytes are unsent.
 SEND_WINDOW_BYTES = 1024 * 1024
-# A link with more unsent bytes than this is closed, because its peer is not reading.
-SEND_LIMIT_BYTES = 4 * _frames.FRAME_BYTES_MAX
-# Bytes read from one link before yielding to the event loop.
-READ_BUDGET_BYTES = 1024 * 1024
 RECV_BYTES = 256 * 1024
-SEND_CHUNK_BYTES = 256 * 1024
 # Minimum interval between log lines about the same fault of the same peer.
 LOG_PERIOD_S = 30.0
 # A peer without a link is reported after this long, which leaves time for a restart.
@@ -68,48 +61,10 @@ UNLINKED_WARNING_S = 5.0
 # Retry periods that the node with the lesser id waits before it dials too.
 DIAL_BACK_PERIODS = 3
 
-_KEEP_ALIVE = _frames.encode({"type": "ping", "term": 0, "round": 0})
-_TLS_HANDSHAKE = 0x16
-# OpenSSL's numbers for what is wrong with a certificate.
-_X509_NOT_YET_VALID, _X509_EXPIRED = 9, 10
-_X509_NO_TRUST = (2, 18, 19, 20, 21, 24)
-
 logger = logging.getLogger(__name__)
 
 # PySyncObj has no type annotations.
 _transport: Any = pysyncobj.transport
-
-
-class Refusal(enum.Enum):
-    """Why a link was refused or closed abnormally. The values are used in log messages."""
-
-    PLAINTEXT = "it does not use TLS"
-    UNEXPECTED_TLS = "it uses TLS, but this node was started without certificates"
-    CERTIFICATE_EXPIRED = "its certificate has expired"
-    CERTIFICATE_NOT_YET_VALID = "its certificate is not valid yet; check both clocks"
-    CERTIFICATE_FOREIGN = "its certificate is not from this cluster's authority"
-    CERTIFICATE_MISSING = "it presented no certificate"
-    CERTIFICATE_WRONG_NODE = "its certificate names another node"
-    TLS_FAILED = "the TLS handshake failed"
-    WRONG_CLUSTER = "it belongs to another cluster"
-    WRONG_SHARD = "it belongs to another shard"
-    WRONG_NODE = "it is not the expected node"
-    UNKNOWN_NODE = "its node id is not in this cluster's configuration"
-    REMOVED = "it was removed from the cluster"
-    OTHER_INCARNATION = "it comes from a different backup restore"
-    OTHER_BACKUP = "it was restored from a different backup file"
-    OTHER_START = "its log has a different first index"
-    OTHER_MEMBERS = "it was started with a different list of nodes"
-    OTHER_FOLDER = "it has lost its data folder or an older copy is in its place"
-    ROLLED_BACK = "its data folder is an older copy or has lost data"
-    SECOND_NODE = "another process is already connected with its node id"
-    WRONG_PROTOCOL = "it uses a different protocol version"
-    BAD_FRAME = "it sent an invalid message"
-    FRAME_TOO_LARGE = "it announced a frame above the limit"
-    NO_HELLO = "it did not identify itself in time"
-    NOT_READING = "it is not reading from the connection"
-    SILENT = "the connection timed out"
-    REFUSED_US = "it refused this node"
 
 
 # The two ends belong to different foundings or restores of a cluster with this id.
@@ -245,10 +200,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._options = options
         self._tls = tls
         self._listener: socket.socket | None = None
-        self._links: dict[str, _Link] = {}
+        self._links: dict[str, PeerLink] = {}
         self._link_ended = asyncio.Event()
         self._ended_links: collections.Counter[str] = collections.Counter()  # by node id
-        self._greeting: dict[_Link, None] = {}  # An ordered set: the oldest comes first.
+        self._greeting: dict[PeerLink, None] = {}  # An ordered set: the oldest comes first.
         self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
         self._watched_at = self._loop.time()
@@ -367,7 +322,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if self.is_linked(peer):  # The peer dialled this node in the meantime.
             sock.close()
         else:
-            self._greet(_Link(self, sock, expected=peer))
+            self._greet(PeerLink(self, sock, expected=peer))
 
     async def _warn_while_unlinked(self, peer: PeerNode) -> None:
         while True:
@@ -398,13 +353,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 self._loop.call_later(WATCH_PERIOD_S, self._listen_again)
                 return
             sock.setblocking(False)
-            self._greet(_Link(self, sock, expected=None))
+            self._greet(PeerLink(self, sock, expected=None))
 
     def _listen_again(self) -> None:
         if self._listener is not None:
             self._poller.subscribe(self._listener.fileno(), self._accept, READ)
 
-    def _greet(self, link: _Link) -> None:
+    def _greet(self, link: PeerLink) -> None:
         if link.expected is None:
             strangers = [other for other in self._greeting if other.expected is None]
             if len(strangers) >= GREETING_LINKS_MAX:
@@ -412,7 +367,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._greeting[link] = None
         link.start()
 
-    def welcome(self, link: _Link, hello: Message) -> None:
+    def welcome(self, link: PeerLink, hello: Message) -> None:
         """Checks a peer's hello, and then opens or closes the link."""
         fault = self._fault_of(link, hello)
         if fault is not None:
@@ -449,9 +404,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._onNodeConnected(peer)
         self.mismatches.pop(peer.id, None)
         if hello.get("new", False):
-            link.send(_KEEP_ALIVE)
+            link.send(KEEP_ALIVE)
 
-    def _is_crossing(self, link: _Link, peer: PeerNode, incarnation: Incarnation) -> bool:
+    def _is_crossing(self, link: PeerLink, peer: PeerNode, incarnation: Incarnation) -> bool:
         """Whether both ends dialled at once and this link, from the lesser id, must be dropped."""
         if link.expected is not None or peer.id > self._members.own.id:
             return False
@@ -460,7 +415,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return self._is_greeting(peer)
         return own.expected is peer and own.incarnation == incarnation and own.is_alive()
 
-    def refused_by(self, link: _Link, message: Message) -> None:
+    def refused_by(self, link: PeerLink, message: Message) -> None:
         """Handles a peer's refusal. Raises NodeRemoved or FolderRefused, which end this node."""
         reason, detail = message["reason"], message["detail"]
         self.refuse(link, Refusal.REFUSED_US, f"{reason}: {detail}")
@@ -497,11 +452,11 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     def _name_of(self, node_id: str) -> NodeName:
         return NodeName(self._identity.name.cluster_id, node_id)
 
-    def _answer_hello(self, link: _Link, node_id: str) -> None:
+    def _answer_hello(self, link: PeerLink, node_id: str) -> None:
         if link.expected is None:
             self.send_hello(link, node_id)
 
-    def send_hello(self, link: _Link, node_id: str) -> None:
+    def send_hello(self, link: PeerLink, node_id: str) -> None:
         link.send(_frames.encode(self.hello() | self.hello_fields(node_id)))
 
     def _remember(self, peer: PeerNode, incarnation: Incarnation) -> None:
@@ -532,7 +487,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             "new": self._identity.new,
         } | ({"shard": self._identity.shard_id} if self._identity.shard_id else {})
 
-    def _fault_of(self, link: _Link, hello: Message) -> tuple[Refusal, str] | None:
+    def _fault_of(self, link: PeerLink, hello: Message) -> tuple[Refusal, str] | None:
         own, node_id = self._identity.name, hello["node_id"]
         if hello["protocol"] != _frames.PROTOCOL_VERSION:
             ours = _frames.PROTOCOL_VERSION
@@ -604,7 +559,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     # Closing links.
 
-    def refuse(self, link: _Link, reason: Refusal, detail: str = "", *, tell: bool = False) -> None:
+    def refuse(
+        self, link: PeerLink, reason: Refusal, detail: str = "", *, tell: bool = False
+    ) -> None:
         """Closes a link, and counts and logs the reason. With `tell`, the peer receives it too."""
         if link.closed:
             return
@@ -625,7 +582,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.send(_frames.encode(message))
         link.close()
 
-    def _log_refusal(self, link: _Link, reason: Refusal, detail: str) -> None:
+    def _log_refusal(self, link: PeerLink, reason: Refusal, detail: str) -> None:
         # Rate-limit by host, as the source port varies. Refusals of this node are grouped by text.
         peer = link.node or link.expected
         who = link.host if peer is None else str(peer.id)
@@ -651,14 +608,14 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             f" ({detail})" if detail else "", more,
         )  # fmt: skip
 
-    def on_first_message(self, link: _Link, peer: PeerNode) -> None:
+    def on_first_message(self, link: PeerLink, peer: PeerNode) -> None:
         """Handles the first message after the hello, which proves that the peer accepted us."""
         link.confirmed = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
         if peer.id not in self.rejoining:  # A rejoining peer has no record to check us against.
             self.on_accepted(peer)
 
-    def ended(self, link: _Link) -> None:
+    def ended(self, link: PeerLink) -> None:
         """Cleans up after a link was closed by either end."""
         self._greeting.pop(link, None)
         node = link.node
@@ -705,275 +662,6 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def tls_context(self, *, calling: bool) -> ssl.SSLContext | None:
         return None if self._tls is None else self._tls[calling]
-
-
-class _Step(enum.Enum):
-    """The state of a connection."""
-
-    PEEK = enum.auto()  # The first byte says whether the caller speaks TLS.
-    HANDSHAKE = enum.auto()
-    HELLO = enum.auto()
-    OPEN = enum.auto()
-    CLOSED = enum.auto()
-
-
-class _Link:
-    """One TCP connection to a peer: its TLS handshake, hello, frames and send buffer.
-
-    Args:
-        expected: the peer that this node dialled; None for an incoming connection.
-    """
-
-    def __init__(
-        self, transport: Transport, sock: socket.socket, *, expected: PeerNode | None
-    ) -> None:
-        self.expected = expected
-        self.node: PeerNode | None = None
-        self.incarnation: Incarnation | None = None
-        self.certified: NodeName | None = None
-        self.certificate = b""  # the peer's, in PEM
-        self.outdated = False  # the peer must prove its identity again
-        self.confirmed = False
-        self.remote = _remote(sock)
-        self._transport = transport
-        self._sock = sock
-        self._fd = sock.fileno()
-        self._step = _Step.HELLO
-        self._reader = FrameReader()
-        self._out = bytearray()
-        now = transport.loop.time()
-        self._began_at = self._read_at = self._sent_at = self._drained_at = now
-
-    @property
-    def closed(self) -> bool:
-        return self._step is _Step.CLOSED
-
-    @property
-    def waiting_bytes(self) -> int:
-        return len(self._out)
-
-    @property
-    def label(self) -> str:
-        peer = self.node or self.expected
-        return f"{peer.id} at {self.remote}" if peer else self.host
-
-    @property
-    def host(self) -> str:
-        return self.remote.rpartition(":")[0]
-
-    def is_alive(self) -> bool:
-        """Whether data arrived recently enough to assume that the peer's process is alive."""
-        return self._transport.loop.time() - self._read_at < self._transport.silence_s / 2
-
-    # Connection setup.
-
-    def start(self) -> None:
-        self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self.expected is None:
-            self._step = _Step.PEEK
-        else:
-            self._secure()
-        self._subscribe()
-
-    def open(self, node: PeerNode, incarnation: Incarnation) -> None:
-        self.node = node
-        self.incarnation = incarnation
-        self._step = _Step.OPEN
-        self._reader.limit_bytes = _frames.FRAME_BYTES_MAX
-
-    def _secure(self) -> None:
-        context = self._transport.tls_context(calling=self.expected is not None)
-        if context is None:
-            self._say_hello()
-            return
-        try:
-            self._sock = context.wrap_socket(
-                self._sock, server_side=self.expected is None, do_handshake_on_connect=False
-            )
-        except (OSError, ValueError):  # The peer has already disconnected.
-            self.close()
-            return
-        self._step = _Step.HANDSHAKE
-        self._shake_hands()
-
-    def _say_hello(self) -> None:
-        self._step = _Step.HELLO
-        if self.expected is not None:
-            self._transport.send_hello(self, self.expected.id)
-
-    # Events.
-
-    def _ready(self, fd: int, event: int) -> None:
-        if self._step is _Step.PEEK:
-            self._peek()
-        if self._step is _Step.HANDSHAKE:
-            self._shake_hands()
-        if event & WRITE and self._out:
-            self._flush()
-        if self._step in (_Step.HELLO, _Step.OPEN):
-            # Read even after a write event, because TLS may have buffered incoming data.
-            self._read()
-        self._subscribe()
-
-    def _peek(self) -> None:
-        try:
-            first = self._sock.recv(1, socket.MSG_PEEK)
-        except BlockingIOError:
-            return
-        except OSError:
-            first = b""
-        if not first:
-            self.close()
-        elif self._transport.tls_context(calling=False) is None:
-            if first[0] == _TLS_HANDSHAKE:
-                self._transport.refuse(self, Refusal.UNEXPECTED_TLS)
-            else:
-                self._say_hello()
-        elif first[0] != _TLS_HANDSHAKE:
-            self._transport.refuse(self, Refusal.PLAINTEXT)
-        else:
-            self._secure()
-
-    def _shake_hands(self) -> None:
-        sock = self._sock
-        assert isinstance(sock, ssl.SSLSocket)
-        try:
-            sock.do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return  # Handshake messages fit in the socket buffer, so wait only for reads.
-        except ssl.SSLError as error:
-            self._transport.refuse(self, *_tls_fault(error))
-            return
-        except OSError:
-            self.close()
-            return
-        der = sock.getpeercert(binary_form=True)
-        self.certificate = ssl.DER_cert_to_PEM_cert(der or b"").encode()
-        self.certified = certs.peer_name(der) if der else None
-        if self.expected is not None and self.certified != self._expected_name():
-            detail = f"{self.certified}, expected {self._expected_name()}"
-            self._transport.refuse(self, Refusal.CERTIFICATE_WRONG_NODE, detail)
-            return
-        self._say_hello()
-
-    def _expected_name(self) -> NodeName:
-        assert self.expected is not None
-        return NodeName(self._transport.hello()["cluster_id"], self.expected.id)
-
-    def _read(self) -> None:
-        """Reads until nothing is left: what TLS has buffered would not wake the loop again."""
-        budget = READ_BUDGET_BYTES
-        buffer = self._transport.buffer
-        while not self.closed:
-            if budget <= 0:
-                self._transport.loop.call_soon(self._read_on)
-                return
-            try:
-                count = self._sock.recv_into(buffer)
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                return
-            except ssl.SSLError as error:
-                self._transport.refuse(self, *_tls_fault(error))
-                return
-            except OSError:
-                self.close()
-                return
-            if count == 0:
-                self.close()
-                return
-            budget -= count
-            self._read_at = self._transport.loop.time()
-            self._reader.feed(buffer[:count])
-            self._take_frames()
-
-    def _read_on(self) -> None:
-        if not self.closed:
-            self._transport.poller.call(self._ready, self._fd, READ)
-
-    def _take_frames(self) -> None:
-        while not self.closed:
-            try:
-                message = self._reader.next()
-            except FrameTooLarge as error:
-                self._transport.refuse(self, Refusal.FRAME_TOO_LARGE, str(error), tell=True)
-                return
-            except BadFrame as error:
-                self._transport.refuse(self, Refusal.BAD_FRAME, str(error), tell=True)
-                return
-            if message is None:
-                return
-            self._take(message)
-
-    def _take(self, message: Message) -> None:
-        kind = message["type"]
-        if kind == "refused":
-            self._transport.refused_by(self, message)
-        elif (kind == "hello") != (self._step is _Step.HELLO):
-            self._transport.refuse(self, Refusal.BAD_FRAME, f"unexpected {kind}", tell=True)
-        elif self._step is _Step.HELLO:
-            self._transport.welcome(self, message)
-        elif self.node is not None:
-            if not self.confirmed:
-                self._transport.on_first_message(self, self.node)
-            self._transport.receive(self.node, message)
-
-    # Sending.
-
-    def send(self, frame: bytes) -> None:
-        if self.closed:
-            return
-        self._sent_at = self._transport.loop.time()
-        if not self._out:
-            self._drained_at = self._sent_at
-        self._out += frame
-        if len(self._out) == len(frame):
-            self._flush()
-            if self._out:
-                self._subscribe()
-        elif len(self._out) > SEND_LIMIT_BYTES:
-            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes unsent")
-
-    def _flush(self) -> None:
-        while self._out and not self.closed:
-            try:
-                with memoryview(self._out) as view, view[:SEND_CHUNK_BYTES] as chunk:
-                    sent = self._sock.send(chunk)
-            except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
-                return
-            except OSError:
-                self.close()
-                return
-            del self._out[:sent]
-            self._drained_at = self._transport.loop.time()
-
-    def _subscribe(self) -> None:
-        if not self.closed:
-            mask = READ | WRITE if self._out else READ
-            self._transport.poller.subscribe(self._fd, self._ready, mask)
-
-    # Timeouts and closing.
-
-    def watch(self, now: float) -> None:
-        """Closes the link if the peer has timed out, or else sends a keep-alive if one is due."""
-        silence_s = self._transport.silence_s
-        if self._step is not _Step.OPEN:
-            if now - self._began_at > GREETING_TIMEOUT_S:
-                self._transport.refuse(self, Refusal.NO_HELLO)
-        elif self._out and now - self._drained_at > silence_s:
-            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes unsent")
-        elif now - self._read_at > silence_s:
-            self._transport.refuse(self, Refusal.SILENT)
-        elif now - self._sent_at > silence_s / 4:
-            self.send(_KEEP_ALIVE)
-
-    def close(self) -> None:
-        if self.closed:
-            return
-        self._step = _Step.CLOSED
-        self._out.clear()
-        self._transport.poller.unsubscribe(self._fd)
-        self._sock.close()
-        self._transport.ended(self)
 
 
 async def diagnose_link(own: PeerNode, peer: PeerNode) -> str:
@@ -1033,32 +721,3 @@ def _listen(address: str) -> socket.socket:
         raise AddressRefused(f"Raft address {address} cannot be used: {error.strerror}") from error
     listener.setblocking(False)
     return listener
-
-
-def _remote(sock: socket.socket) -> str:
-    try:
-        host, port = sock.getpeername()[:2]
-    except OSError:
-        return "unknown address:0"
-    return f"{host.removeprefix('::ffff:')}:{port}"  # IPv4 peers of a dual-stack listener
-
-
-def _tls_fault(error: ssl.SSLError) -> tuple[Refusal, str]:
-    """Maps a TLS error to a refusal reason and its detail."""
-    reason = error.reason or type(error).__name__
-    if isinstance(error, ssl.SSLCertVerificationError):
-        code, message = error.verify_code, str(error.verify_message)
-        if code == _X509_EXPIRED:
-            return Refusal.CERTIFICATE_EXPIRED, message
-        if code == _X509_NOT_YET_VALID:
-            return Refusal.CERTIFICATE_NOT_YET_VALID, message
-        if code in _X509_NO_TRUST:
-            return Refusal.CERTIFICATE_FOREIGN, message
-        return Refusal.TLS_FAILED, message
-    if "PEER_DID_NOT_RETURN_A_CERTIFICATE" in reason:
-        return Refusal.CERTIFICATE_MISSING, ""
-    if "ALERT" in reason:
-        return Refusal.REFUSED_US, reason.lower().replace("_", " ")
-    if reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "HTTPS_PROXY_REQUEST"):
-        return Refusal.PLAINTEXT, ""
-    return Refusal.TLS_FAILED, reason.lower().replace("_", " ")
