@@ -26,7 +26,7 @@ def scripted(script):
     return test
 
 
-async def begin(sim, *, force=False, is_busy=False):
+async def begin(sim, *, force=False, is_busy=False, with_jobs=False):
     """Moves the namespace `x` from shard 1 to shard 2. Its run, if busy, never ends by itself."""
     home, source, _ = sim.groups
     await asyncio.sleep(0.1)
@@ -37,6 +37,7 @@ async def begin(sim, *, force=False, is_busy=False):
     await source.propose(c.AdoptNamespace("x", placement.epoch))
     if is_busy:
         sim.workload.stuck_namespace = "x"
+    if is_busy or with_jobs:
         sim.workload.create(source, "x", may_tie=False)
         await sim.until(lambda: any(n.startswith("x/") for n in source.state.leases), "a grant")
     return (await home.propose(c.BeginMove(("x",), 1, 2, force))).value

@@ -13,6 +13,7 @@ from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.moving.site import NoAnswer
 
 SHARDS = (0, 1, 2)
+FOUNDING_SCHEMA = c.SCHEMA
 CALL_TIMEOUT_S = 2.0
 T0 = 1_800_000_000_000
 
@@ -70,7 +71,7 @@ class Group:
         self.followers = []  # deposed leaders that still apply entries
         self._snapshot, self._entries = snapshot.snapshot(self.state), []
         self._pending = []
-        self._founding = [c.UseSchema(c.SCHEMA)]
+        self._founding = [c.UseSchema(FOUNDING_SCHEMA)]
         if shard_id:
             self._founding.append(c.FoundShard(shard_id, 10 * shard_id))
         for added in () if shard_id else SHARDS[1:]:

@@ -52,6 +52,7 @@ def verify(state: State, epoch: int, digest: bytes) -> Rejected | None:
 
     Returns:
         STALE_PLAN if the pieces must be sent again, and SHARD_REFUSED if the move must be aborted.
+        With the detail `schema`, it can continue once both shards use the same schema.
     """
     transfers = state.transfers
     if is_verified(state, epoch):
@@ -65,6 +66,8 @@ def verify(state: State, epoch: int, digest: bytes) -> Rejected | None:
     except msgspec.DecodeError:
         why = "it cannot read the copy; run the same release on all nodes"
     else:
+        if manifest.schema != state.schema:
+            return _other_schema(state, manifest)
         why = _incompatible(state, manifest) or _no_room(state, manifest)
     if why:
         message = f"shard {state.sharding.shard_id} cannot take the move: {why}"
@@ -81,11 +84,16 @@ def discard(state: State, epoch: int) -> None:
         state.transfers.drop(epoch)
 
 
+def _other_schema(state: State, manifest: Manifest) -> Rejected:
+    """The detail tells the driver to try again, because both shards may be about to switch."""
+    message = (
+        f"shard {state.sharding.shard_id} cannot take the move: it uses schema {state.schema}, "
+        f"and the source {manifest.schema}; finish the upgrade"
+    )
+    return Rejected(Reason.SHARD_REFUSED, message, {"schema": str(state.schema)})
+
+
 def _incompatible(state: State, manifest: Manifest) -> str:
-    if manifest.schema != state.schema:
-        return (
-            f"it uses schema {state.schema}, and the source {manifest.schema}; finish the upgrade"
-        )
     if unknown := [name for name in manifest.sections if name not in INSTALLERS]:
         return f"it cannot read {', '.join(unknown)}; run the same release on all nodes"
     if not manifest.zones:

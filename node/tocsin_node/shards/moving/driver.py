@@ -220,6 +220,8 @@ class Driver(LeaderLoop):
             result = await self._site.execute(departure.target, command)
             if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN:
                 raise NoAnswer(result.message)  # a late or repeated piece has spoiled the copy
+            if isinstance(result, Rejected) and "schema" in result.detail:
+                raise NoAnswer(result.message)  # shards switch some seconds apart in an upgrade
         except NoAnswer as error:
             since_ms = max(departure.step_time_ms, self._progress_ms)
             if self._site.now_ms() - since_ms < STALLED_MS:
