@@ -43,9 +43,9 @@ from tocsin_node.runtime.loop_monitor import LoopMonitor
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
 from tocsin_node.service.run_logs import log_stores
-from tocsin_node.shards import folders
-from tocsin_node.shards.link import SupervisorLink
-from tocsin_node.shards.startup import check_shard_start, check_sharded_start
+from tocsin_node.shards.process import folders
+from tocsin_node.shards.process.link import SupervisorLink
+from tocsin_node.shards.process.startup import check_shard_start, check_sharded_start
 from tocsin_node.supervisor import STOP_SIGNALS, WITH_STDIN, become_supervisor, ready_line
 from tocsin_node.web.process import WebProcess
 

@@ -46,8 +46,8 @@ from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedures
+from tocsin_node.shards.routing.triggers import ShardedTriggers
 from tocsin_node.shards.spanning.service import Spanning
-from tocsin_node.shards.triggers import ShardedTriggers
 
 # The longest that another thread holds the GIL while the event loop is waiting for it.
 SWITCH_INTERVAL_S = 0.0005

@@ -27,8 +27,8 @@ from tocsin_node.runtime.exit_codes import EXIT_NOT_STARTED, EXIT_OK, EXIT_USAGE
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.security.settling import read_settled
-from tocsin_node.shards import folders
-from tocsin_node.shards.child import Child
+from tocsin_node.shards.process import folders
+from tocsin_node.shards.process.child import Child
 from tocsin_node.web.process import WebProcess
 
 LOOK_S = 0.1

@@ -12,7 +12,7 @@ from tests.support.shards import sharded
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.core.command import RecordOldWorkers
 from tocsin_node.core.rules import placement
-from tocsin_node.shards import placing
+from tocsin_node.shards.routing import placing
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import sharding
 from tocsin_node.core.movement import ExclusiveKind
 from tocsin_node.core.result import Reason
-from tocsin_node.shards import folders, ports
+from tocsin_node.shards.process import folders, ports
 
 
 async def test_the_list_names_a_member_that_a_shard_cannot_reach(tmp_path):

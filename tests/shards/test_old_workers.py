@@ -17,7 +17,7 @@ from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.rules import old_workers
 from tocsin_node.core.rules.old_workers import old_worker_queues, unrecorded
-from tocsin_node.shards import old_workers as loop
+from tocsin_node.shards.control import old_workers as loop
 
 __all__ = ["released"]
 

@@ -183,7 +183,7 @@ async def test_a_watch_of_a_new_namespace_follows_its_placement(cluster):
 async def test_a_trigger_stream_serves_all_shards_and_fails_only_those_of_a_lost_one(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr("tocsin_node.shards.triggers.ANSWER_WITHIN_S", DEADLINE_S)
+    monkeypatch.setattr("tocsin_node.shards.routing.triggers.ANSWER_WITHIN_S", DEADLINE_S)
     await cluster.place("blue", 1)
     await port(cluster, 0).create("blue/a")
     stream = port(cluster, 0).open("StreamTriggers")

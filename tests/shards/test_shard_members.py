@@ -13,8 +13,8 @@ from tocsin._transport.addresses import shift_port
 from tocsin.cli import cli
 from tocsin_node.raft.errors import StartRefused, WrongDataDir
 from tocsin_node.raft.storage.datadir import DataDir, is_rejoining
-from tocsin_node.shards import folders
-from tocsin_node.shards.startup import check_shard_start, check_sharded_start
+from tocsin_node.shards.process import folders
+from tocsin_node.shards.process.startup import check_shard_start, check_sharded_start
 
 
 async def test_members_change_in_every_shard_and_found_the_next_one(tmp_path):
@@ -58,7 +58,7 @@ async def test_members_change_in_every_shard_and_found_the_next_one(tmp_path):
 
 
 async def test_a_removal_that_a_shard_missed_completes_by_itself(tmp_path, monkeypatch):
-    monkeypatch.setattr("tocsin_node.shards.members.FOLLOW_WAIT_S", 0.2)
+    monkeypatch.setattr("tocsin_node.shards.control.members.FOLLOW_WAIT_S", 0.2)
     async with hosts(tmp_path, 3) as cluster:
         await cluster.add_shard()
         for node_id in cluster.config.node_ids:

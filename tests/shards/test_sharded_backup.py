@@ -21,8 +21,8 @@ from tocsin_node.core.command import ActivateArrival, BeginExclusive, EndExclusi
 from tocsin_node.core.movement import ExclusiveKind, Step
 from tocsin_node.raft.errors import NotLeader
 from tocsin_node.replica import Refused, Replica
-from tocsin_node.shards import folders
 from tocsin_node.shards.backup import bundle, files, online
+from tocsin_node.shards.process import folders
 from tocsin_node.verify.scratch import Scratch
 
 __all__ = ["released"]

@@ -21,7 +21,7 @@ from tocsin_node.core.command import (
 from tocsin_node.core.model import EventKind, JobSpec, Notify, ScopeKind
 from tocsin_node.core.sharding import Anchor, Ownership, Phase
 from tocsin_node.leader import alarm_events
-from tocsin_node.shards import queues
+from tocsin_node.shards.control import queues
 
 Q = ScopeKind.QUEUE, "q"
 LIMITED = Queue(name="q", max_concurrent_runs=1)

@@ -3,9 +3,9 @@
 from itertools import pairwise
 
 from tests.support.shard_hosts import eventually, hosts
-from tocsin_node.shards import spread
-from tocsin_node.shards.spread import SETTLE_S, Spread
-from tocsin_node.shards.survey import SURVEY, ShardReport
+from tocsin_node.shards.control import spread
+from tocsin_node.shards.control.spread import SETTLE_S, Spread
+from tocsin_node.shards.control.survey import SURVEY, ShardReport
 
 NODES = ("n1", "n2", "n3")
 

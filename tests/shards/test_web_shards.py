@@ -17,7 +17,7 @@ from tocsin._transport.addresses import split_address
 from tocsin.v1 import job_pb2
 from tocsin_node.api.local_calls import LocalCalls
 from tocsin_node.config import parse
-from tocsin_node.shards import folders
+from tocsin_node.shards.process import folders
 from tocsin_node.web.backend import CALLS_MAX
 
 GET = "/v1/JobService/GetJob"

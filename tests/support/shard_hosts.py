@@ -15,8 +15,8 @@ from tocsin_node.runtime.ports import PORTS
 from tocsin_node.security import certs
 from tocsin_node.security.provision import ADMIN_FILE
 from tocsin_node.server import Server
-from tocsin_node.shards import folders
-from tocsin_node.shards.startup import check_shard_start
+from tocsin_node.shards.process import folders
+from tocsin_node.shards.process.startup import check_shard_start
 
 
 def free_address_at(offsets):

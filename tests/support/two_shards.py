@@ -11,7 +11,7 @@ import pytest
 from tests.support import api
 from tests.support.shards import Sharded
 from tocsin_node.leader import leases
-from tocsin_node.shards import placing, triggers
+from tocsin_node.shards.routing import placing, triggers
 
 AWAY = 1
 FILES = {

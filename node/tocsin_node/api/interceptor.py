@@ -42,8 +42,8 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.service.routing import Router, UnaryHandler
 from tocsin_node.service.status import to_status
-from tocsin_node.shards.errors import for_caller
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing.errors import for_caller
+from tocsin_node.shards.routing.routing import Routing
 
 Parse = Callable[[bytes], Message]
 

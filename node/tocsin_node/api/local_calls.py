@@ -1,4 +1,4 @@
-"""Makes a caller's call to this process's own shard. Implements `shards.routing.Local`."""
+"""Makes a caller's call to this process's own shard. Implements `Local` of shards/routing/."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.service.routing import Router, UnaryHandler, interrupted
-from tocsin_node.shards.checks import OwnershipChecks
+from tocsin_node.shards.routing.checks import OwnershipChecks
 
 
 class LocalCalls:

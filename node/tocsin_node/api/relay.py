@@ -26,7 +26,7 @@ from tocsin_node.service.methods import Method, Route
 from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
 from tocsin_node.service.terms import TermWatch
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing.routing import Routing
 
 RELAYS_MAX = 10_000
 

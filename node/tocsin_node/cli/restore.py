@@ -21,9 +21,9 @@ from tocsin_node.config import Config
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.raft.storage.backup import starts_paused
 from tocsin_node.recovery import restore as restoring
-from tocsin_node.shards import folders
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup import restore as sharded
+from tocsin_node.shards.process import folders
 
 ALL = "all"
 SHOWN = 20  # in-flight runs listed in the text output

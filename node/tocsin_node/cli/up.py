@@ -25,7 +25,7 @@ from tocsin.cli._options import Settings, config_option, pass_settings
 from tocsin.client import AsyncClient
 from tocsin.errors import ApiError
 from tocsin_node.raft.storage.datadir import LOCK_NAME
-from tocsin_node.shards.folders import lock_file
+from tocsin_node.shards.process.folders import lock_file
 
 # How often `up` asks the nodes who leads.
 POLL_INTERVAL_S = 0.5

@@ -53,7 +53,7 @@ class _Limits:
 
 
 class Sharing(Protocol):
-    """What a change to a queue needs from the other shards; see shards/queues.py."""
+    """What a change to a queue needs from the other shards; see shards/control/queues.py."""
 
     async def check_limit(self, queue: str, timeout_s: float) -> None: ...
 

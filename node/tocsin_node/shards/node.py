@@ -6,17 +6,17 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
-from tocsin_node.shards.alarms import ShardAlarms
 from tocsin_node.shards.backup.online import OnlineBackup
-from tocsin_node.shards.clocks import Clocks
+from tocsin_node.shards.control.alarms import ShardAlarms
+from tocsin_node.shards.control.clocks import Clocks
+from tocsin_node.shards.control.lifecycle import Lifecycle
+from tocsin_node.shards.control.old_workers import OldWorkers
+from tocsin_node.shards.control.queues import SharedQueues, add_totals
 from tocsin_node.shards.copies.wiring import Copies
-from tocsin_node.shards.host_status import HostStatus
-from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.moving.parts import add_moves
-from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
-from tocsin_node.shards.queues import SharedQueues, add_totals
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.process.host_status import HostStatus
+from tocsin_node.shards.routing.routing import Routing
 from tocsin_node.shards.service import ShardService
 
 

@@ -11,7 +11,7 @@ from tocsin._transport.oidc import App
 from tocsin_node.config import Config
 from tocsin_node.raft.errors import WrongDataDir
 from tocsin_node.security.reloading import NodeCertificates
-from tocsin_node.shards import folders
+from tocsin_node.shards.process import folders
 
 
 @dataclass(frozen=True, kw_only=True)

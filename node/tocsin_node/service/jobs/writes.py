@@ -37,7 +37,7 @@ from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.stalls.service import Stalls
 
-# Takes the names and queues of jobs, and a timeout; see shards/queues.py.
+# Takes the names and queues of jobs, and a timeout; see shards/control/queues.py.
 ClaimQueues = Callable[[Iterable[tuple[str, str]], float], Awaitable[None]]
 
 

@@ -15,7 +15,7 @@ from tocsin_node.recovery.backups import BackupError, Contents
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.bundle import Part
 from tocsin_node.shards.backup.survey import BackupInventory, PartSummary, load_part, shard_of
-from tocsin_node.shards.folders import shard_folders
+from tocsin_node.shards.process.folders import shard_folders
 
 
 @dataclass(frozen=True)

@@ -20,11 +20,11 @@ from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot
 from tocsin_node.recovery import restore
-from tocsin_node.shards import folders
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.settle import copy_tables, settle
 from tocsin_node.shards.backup.survey import BackupInventory, Settlement, load_part
 from tocsin_node.shards.copies import editions
+from tocsin_node.shards.process import folders
 
 
 @dataclass(frozen=True)

@@ -26,8 +26,8 @@ from tocsin_node.service.jobs._apply import JOBS_MAX
 from tocsin_node.service.jobs._triggers import TRIGGERS_MAX
 from tocsin_node.service.methods import Method
 from tocsin_node.service.runs import run_names
-from tocsin_node.shards import errors
-from tocsin_node.shards.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MIN_S, Routing
+from tocsin_node.shards.routing import errors
+from tocsin_node.shards.routing.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MIN_S, Routing
 from tocsin_node.shards.spanning.parts import response_type
 
 _RETRYABLE = (*errors.MISDIRECTED, "SHARD_UNAVAILABLE", "OVERLOADED", "DISK_FULL")

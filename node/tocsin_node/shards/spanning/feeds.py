@@ -11,7 +11,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from tocsin_node.shards import errors
+from tocsin_node.shards.routing import errors
 from tocsin_node.shards.spanning.span import Reply, Span
 
 

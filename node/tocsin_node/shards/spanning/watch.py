@@ -18,9 +18,9 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.service.runs import HEARTBEAT_MS, TIME_BASE, RunService
-from tocsin_node.shards import errors
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedure
+from tocsin_node.shards.routing import errors
 from tocsin_node.shards.spanning.pages import changed
 from tocsin_node.shards.spanning.parts import active_shards
 from tocsin_node.shards.spanning.span import PROBE_S, Span

@@ -20,15 +20,15 @@ from tocsin_node.core.sharding import Shard, ShardState
 from tocsin_node.raft.errors import StartRefused, rejoin_command
 from tocsin_node.raft.storage.datadir import has_identity
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.shards import folders, ports
-from tocsin_node.shards.folders import Founders, Plan
 from tocsin_node.shards.procedures import Peers, Procedure
+from tocsin_node.shards.process import folders, ports
+from tocsin_node.shards.process.folders import Founders, Plan
 
 LOOK_S = 0.25
 CHECK_FOLDERS_S = 2.0
 RESTART_AFTER_S = 0.1  # lets the response be sent first
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.shards.host")
 
 
 class HostState(msgspec.Struct, frozen=True):

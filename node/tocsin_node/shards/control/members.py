@@ -16,10 +16,10 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import ChangeRefused, TransferFailed
 from tocsin_node.replica import Replica
-from tocsin_node.shards import ports
-from tocsin_node.shards.founding import member_addresses
+from tocsin_node.shards.control.founding import member_addresses
+from tocsin_node.shards.control.survey import HOLD, SURVEY_TIMEOUT_S, ShardReport, survey_all
 from tocsin_node.shards.procedures import Peers, Procedure
-from tocsin_node.shards.survey import HOLD, SURVEY_TIMEOUT_S, ShardReport, survey_all
+from tocsin_node.shards.process import ports
 
 CHANGE_TIMEOUT_S = 4.0
 FOLLOW_WAIT_S = 10.0

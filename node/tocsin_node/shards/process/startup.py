@@ -6,7 +6,7 @@ from tocsin_node.config import Config
 from tocsin_node.raft.errors import StartRefused, rejoin_command
 from tocsin_node.raft.startup import StartFlag
 from tocsin_node.raft.storage.datadir import has_identity, is_rejoining
-from tocsin_node.shards import folders
+from tocsin_node.shards.process import folders
 
 
 def check_sharded_start(config: Config, node_id: str, flag: StartFlag) -> None:

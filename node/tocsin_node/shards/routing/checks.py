@@ -19,7 +19,7 @@ from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Effect, Method
 from tocsin_node.service.routing import UnaryHandler
-from tocsin_node.shards import errors, subjects
+from tocsin_node.shards.routing import errors, subjects
 
 _Epochs = dict[str, int]
 

@@ -13,12 +13,10 @@ from tocsin_node.core.command import AddShard, RecordAction, RequestKey, SetShar
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.context import CallContext
-from tocsin_node.shards import host, ports
-from tocsin_node.shards.folders import Founders
-from tocsin_node.shards.founding import Founding, ask_members, member_addresses
-from tocsin_node.shards.members import FOLLOW_MEMBERS, Members
-from tocsin_node.shards.steward import TRANSFER, Steward
-from tocsin_node.shards.survey import (
+from tocsin_node.shards.control.founding import Founding, ask_members, member_addresses
+from tocsin_node.shards.control.members import FOLLOW_MEMBERS, Members
+from tocsin_node.shards.control.steward import TRANSFER, Steward
+from tocsin_node.shards.control.survey import (
     HOLD,
     SURVEY,
     SURVEY_TIMEOUT_S,
@@ -26,6 +24,8 @@ from tocsin_node.shards.survey import (
     ShardReporter,
     survey_all,
 )
+from tocsin_node.shards.process import host, ports
+from tocsin_node.shards.process.folders import Founders
 
 if TYPE_CHECKING:
     from tocsin_node.shards.node import ShardNode

@@ -23,7 +23,7 @@ from tocsin_node.core.machine import IN_FLIGHT_MAX
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing.routing import Routing
 
 # Released clients ask for the status to find a new leader, and wait one second for it.
 STATUS_WITHIN_S = 0.8

@@ -19,7 +19,7 @@ from tocsin_node.service._pages import decode_token, encode_token
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing.routing import Routing
 
 EXCLUSIVE_MS = 60_000
 _HOLDER = "tzdata"  # one for all callers, so that a repeat continues an interrupted update

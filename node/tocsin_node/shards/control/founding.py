@@ -16,15 +16,21 @@ from tocsin_node.core.sharding import HOME, Shard, ShardState
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.raft.engine import Engine, TransferFailed
 from tocsin_node.replica import Refused, Replica
-from tocsin_node.shards.folders import Founders, Plan
-from tocsin_node.shards.host import INSPECT_HOST, PREPARE_HOST, RESTART_HOST, Host, HostState
+from tocsin_node.shards.control.survey import SURVEY, SURVEY_TIMEOUT_S
 from tocsin_node.shards.procedures import Peers, Procedure
-from tocsin_node.shards.survey import SURVEY, SURVEY_TIMEOUT_S
+from tocsin_node.shards.process.folders import Founders, Plan
+from tocsin_node.shards.process.host import (
+    INSPECT_HOST,
+    PREPARE_HOST,
+    RESTART_HOST,
+    Host,
+    HostState,
+)
 
 RETRY_MS = 200
 ALARM_AFTER_S = 60.0
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.shards.founding")
 
 _Request = TypeVar("_Request")
 _Response = TypeVar("_Response")

@@ -14,8 +14,8 @@ from tocsin_node.service import status
 from tocsin_node.service.access.permission import of_name
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX
-from tocsin_node.shards import errors
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing import errors
+from tocsin_node.shards.routing.routing import Routing
 
 # For other shards. A client gives up a stream that is silent for 3 s, with all triggers on it.
 ANSWER_WITHIN_S = 2.5

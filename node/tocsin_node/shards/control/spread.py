@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from tocsin_node.core.sharding import HOME
-from tocsin_node.shards.survey import ShardReport
+from tocsin_node.shards.control.survey import ShardReport
 
 SETTLE_S = 15.0  # how long a leader must have led, and its successor been healthy
 PAUSE_MAX_S = 3_600.0

@@ -22,7 +22,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._apply import JOBS_MAX, Reader
 from tocsin_node.service.jobs._creating import Wanted
 from tocsin_node.service.methods import Method
-from tocsin_node.shards.placing import Wish
+from tocsin_node.shards.routing.placing import Wish
 
 _JOBS = ("JobService/CreateJob", "JobService/UpdateJob", "JobService/ApplyJobs")
 _CALENDARS = ("CalendarService/CreateCalendar", "CalendarService/UpdateCalendar")

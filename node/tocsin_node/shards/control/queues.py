@@ -29,7 +29,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.procedures import Peers, Procedure, Procedures
-from tocsin_node.shards.routing import Routing
+from tocsin_node.shards.routing.routing import Routing
 
 WAIT_S_MAX = 5.0  # for the other shards, in each step
 RECHECK_MS = 2_000

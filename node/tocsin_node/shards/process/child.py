@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from tocsin_node.clock import HostClock
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED
 from tocsin_node.runtime.tasks import keep_running
-from tocsin_node.shards.link import Notice, Report, line, messages
+from tocsin_node.shards.process.link import Notice, Report, line, messages
 
 RESTART_MIN_S = 0.5
 RESTART_MAX_S = 30.0  # a process that has run for this long gets the shortest pause again

@@ -10,17 +10,17 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.sharding import HOME
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
-from tocsin_node.shards.host import Host
-from tocsin_node.shards.members import Members
+from tocsin_node.shards.control.members import Members
+from tocsin_node.shards.control.spread import Spread, better_leader
+from tocsin_node.shards.control.survey import ShardReport, survey_all
 from tocsin_node.shards.procedures import Peers, Procedure
-from tocsin_node.shards.spread import Spread, better_leader
-from tocsin_node.shards.survey import ShardReport, survey_all
+from tocsin_node.shards.process.host import Host
 
 PERIOD_MS = 1_000
 ALARM_AFTER_S = 10.0
 TRANSFER_TIMEOUT_S = 1.0  # the shard's writes wait meanwhile
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.shards.steward")
 
 TRANSFER = Procedure("transfer", str, str)  # to this member
 

@@ -24,12 +24,12 @@ from tocsin_node.replica import Replica
 from tocsin_node.service.context import CALL_TIMEOUT_S, CallContext
 from tocsin_node.service.methods import Method, Scope
 from tocsin_node.service.runs import HEARTBEAT_MS, TIME_BASE
-from tocsin_node.shards import errors, subjects
-from tocsin_node.shards.checks import OwnershipChecks
-from tocsin_node.shards.directory import HOPS_MAX, Directory
-from tocsin_node.shards.first_writes import FirstWrites
-from tocsin_node.shards.placing import Placing, Wish
 from tocsin_node.shards.procedures import Peers, Procedures
+from tocsin_node.shards.routing import errors, subjects
+from tocsin_node.shards.routing.checks import OwnershipChecks
+from tocsin_node.shards.routing.directory import HOPS_MAX, Directory
+from tocsin_node.shards.routing.first_writes import FirstWrites
+from tocsin_node.shards.routing.placing import Placing, Wish
 
 PAUSE_MIN_S = 0.02
 PAUSE_MAX_S = 0.25

@@ -12,9 +12,9 @@ from tocsin_node.admission import NAME_PART, RequestError, refuse_field
 from tocsin_node.core.sharding import HOME
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CallContext
-from tocsin_node.shards import subjects
-from tocsin_node.shards.placing import FIND, LOCATE, PLACE, TIED_SHARD, Placing, Wish
 from tocsin_node.shards.procedures import Peers
+from tocsin_node.shards.routing import subjects
+from tocsin_node.shards.routing.placing import FIND, LOCATE, PLACE, TIED_SHARD, Placing, Wish
 
 NOTES_MAX = 10_000
 HOPS_MAX = 3  # forwarding notes that are followed before home is asked

@@ -1,0 +1,1 @@
+"""The processes, folders and ports of one node's shards."""
