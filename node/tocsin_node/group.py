@@ -15,7 +15,6 @@ from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
-from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.job_cleaner import JobCleaner
@@ -25,6 +24,7 @@ from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
 from tocsin_node.leader.resumer import Resumer
 from tocsin_node.leader.self_check import SelfCheck
+from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.timers import TimerLoop
 from tocsin_node.leader.upgrade import Upgrade

@@ -36,10 +36,10 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Result
 from tocsin_node.embedded.loop import SteppedLoop
 from tocsin_node.leader.bulk import BulkOperations
-from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.self_check import SelfCheck
+from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.planning import planner

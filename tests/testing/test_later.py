@@ -15,7 +15,7 @@ from tocsin import (
     Worker,
 )
 from tocsin.testing import Cluster
-from tocsin_node.leader import deadlines
+from tocsin_node.leader import start_deadlines
 from tocsin_node.leader.dispatch import placement
 
 NOW = datetime(2026, 11, 29, 7, 0, 30, tzinfo=UTC)
@@ -98,7 +98,7 @@ async def test_a_run_that_has_come_due_counts_for_the_overlap_policy():
 
 async def test_the_leader_forgets_cancelled_runs_and_keeps_the_others(monkeypatch):
     monkeypatch.setattr(placement, "BATCH_MAX", 2)
-    monkeypatch.setattr(deadlines, "BATCH_MAX", 2)
+    monkeypatch.setattr(start_deadlines, "BATCH_MAX", 2)
     async with Cluster.embedded(now=NOW) as c:
         starts = await serve(c)
         for name, handler in ((JOB, "h"), ("unserved", "none")):

@@ -24,7 +24,7 @@ BATCH_MAX = 1_000
 # Expected rejections: the run was granted, has ended, or now covers a later occurrence.
 _CONFLICTS = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE}) | HALTED
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.leader.deadlines")
 
 
 class Deadlines(LeaderLoop):
