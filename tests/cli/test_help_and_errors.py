@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -49,6 +50,22 @@ def test_every_command_has_help_with_an_example(tocsin: Tocsin, path: tuple[str,
     examples = result.stdout.partition("Examples:")[2].partition("Options:")[0]
     assert " ".join(["tocsin", *path]).strip() in examples
     assert " RANGE " not in result.stdout, "an option takes a number and no range"
+
+
+def test_help_lists_every_command_in_one_group(tocsin: Tocsin) -> None:
+    groups = tocsin("--help").stdout.partition("\nEveryday commands:\n")[2]
+    listed = re.findall(r"^  (\w+) ", groups, re.MULTILINE)
+    assert listed[:3] == ["dev", "job", "run"]
+    assert sorted(listed) == sorted(cli.commands), "add the command to _GROUPS"
+
+
+def test_both_spellings_of_the_crontab_import_give_one_plan(tocsin: Tocsin, tmp_path: Path) -> None:
+    (tmp_path / "tab").write_text("0 3 * * * echo hi\n")
+    arguments = (str(tmp_path / "tab"), "--dry-run", "--offline", "--tz", "UTC")
+    result = tocsin("import", "crontab", *arguments)
+    assert result.exit_code == 0
+    assert "default/tab-echo-hi" in result.stdout
+    assert result.stdout == tocsin("crontab", "import", *arguments).stdout
 
 
 def test_help_loads_no_command_and_no_table_library() -> None:

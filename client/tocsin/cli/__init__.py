@@ -48,7 +48,7 @@ _COMMANDS = {
     "host": ("tocsin.cli.host", "List and remove the hosts of each_host jobs."),
     "fence": ("tocsin.cli.fence", "Guard external resources with fencing tokens."),
     "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
-    "import": ("tocsin.cli.importing", "Write job files from another scheduler's jobs."),
+    "import": ("tocsin.cli.importing", "Import jobs from cron, systemd, Kubernetes or Celery."),
     "login": ("tocsin.cli.login", "Sign in with single sign-on."),
     "logout": ("tocsin.cli.login", "End the session that tocsin login opened."),
     "whoami": ("tocsin.cli.token", "Show your principal and roles."),
@@ -71,12 +71,48 @@ _COMMANDS = {
     "verify": ("tocsin_node.cli.verify", "Inject faults and check Tocsin's guarantees."),
 }
 
+# The sections of `tocsin --help`. Every command must be in one.
+_GROUPS = {
+    "Everyday commands": ("dev", "job", "run", "logs", "worker"),
+    "Scheduling": ("calendar", "notification", "queue", "namespace", "host", "fence"),
+    "Import from other schedulers": ("import", "crontab"),
+    "Sign-in and access": (
+        "login",
+        "logout",
+        "whoami",
+        "token",
+        "session",
+        "credentials",
+        "access",
+    ),
+    "Running a cluster": (
+        "cluster",
+        "doctor",
+        "up",
+        "node",
+        "web",
+        "config",
+        "certs",
+        "shard",
+        "backup",
+        "restore",
+    ),
+    "Other commands": ("demo", "verify", "completion"),
+}
+
 
 class _Root(LazyGroup):
-    """Lists the commands in the order above, and turns failures into exit codes."""
+    """Lists the commands in groups, and turns failures into exit codes."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(_COMMANDS)
+        return [name for names in _GROUPS.values() for name in names]
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        summaries = dict(self._summaries(ctx))
+        width = max(map(len, summaries))
+        for title, names in _GROUPS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing:  # not during completion

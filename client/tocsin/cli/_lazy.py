@@ -19,7 +19,8 @@ class LazyGroup(click.Group):
     """Lists and completes its subcommands without importing them.
 
     `lazy` maps a command's name to its module and its one-line summary. The module defines the
-    command under that name, with a final underscore if it is a Python keyword.
+    command under that name, with a final underscore if it is a Python keyword. For an alias, write
+    `module:attribute`.
     """
 
     def __init__(self, *args: Any, lazy: Mapping[str, tuple[str, str]], **kwargs: Any) -> None:
@@ -32,7 +33,8 @@ class LazyGroup(click.Group):
         listed, module = self.commands.get(cmd_name), self._modules.get(cmd_name)
         if not listed or not module or (module.startswith("tocsin_node.") and not has_node()):
             return listed
-        attribute = f"{cmd_name}_" if keyword.iskeyword(cmd_name) else cmd_name
+        module, _, attribute = module.partition(":")
+        attribute = attribute or (f"{cmd_name}_" if keyword.iskeyword(cmd_name) else cmd_name)
         command: click.Command = getattr(importlib.import_module(module), attribute)
         command.short_help = listed.short_help
         return command

@@ -134,13 +134,13 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     refused, or with 4 under --strict.
 
     A directory such as /etc/cron.d is read as system crontabs, with --all-users unless you pass
-    --user.
+    --user. `tocsin crontab import` and `tocsin import crontab` are the same command.
 
     \b
     Examples:
       tocsin crontab import mycrontab --dry-run
       tocsin crontab import /etc/crontab --system --user root
-      tocsin crontab import /etc/cron.d --dry-run
+      tocsin import crontab /etc/cron.d --dry-run
       crontab -l | tocsin crontab import - --prefix ann --tz Europe/Berlin
     """
     if options["offline"] and not options["dry_run"]:

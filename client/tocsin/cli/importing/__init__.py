@@ -1,4 +1,4 @@
-"""`tocsin import`: writes job files from the definitions of other schedulers."""
+"""`tocsin import`: imports the jobs of other schedulers."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from tocsin.cli._options import global_options
 
 _COMMANDS = {
     "celery": ("tocsin.cli.importing.celery", "Import the schedule of Celery beat."),
+    "crontab": ("tocsin.cli.crontab:import_", "Create a job for each crontab entry."),
     "kubernetes": ("tocsin.cli.importing.kubernetes", "Import Kubernetes CronJobs."),
     "systemd": ("tocsin.cli.importing.systemd", "Import systemd timers."),
 }
@@ -17,13 +18,15 @@ _COMMANDS = {
 @click.group("import", cls=LazyGroup, lazy=_COMMANDS)
 @global_options
 def import_() -> None:
-    """Write job files from the definitions of another scheduler.
+    """Import the jobs of another scheduler.
 
-    No cluster is needed. Each setting is reported as same, different or refused. Review the files,
-    then store them with `tocsin job apply`. For crontabs, use `tocsin crontab import`.
+    `crontab` creates the jobs in the cluster; it is the same command as `tocsin crontab import`.
+    The others write job files and need no cluster. They report each setting as same, different or
+    refused. Review the files, then store them with `tocsin job apply`.
 
     \b
     Examples:
+      tocsin import crontab mycrontab --dry-run
       tocsin import systemd /etc/systemd/system --dry-run
       tocsin import celery shop --start +2h
     """
