@@ -7,7 +7,6 @@ from tests.support.cli import NOON, make_run
 from tocsin import Children, Host, Job
 from tocsin._convert import to_job
 from tocsin._specs.job_documents import BadDocuments, read_documents
-from tocsin.client._jobs import _is_newer
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.service import newer_fields
@@ -42,7 +41,6 @@ def test_a_wrong_value_is_refused(line):
 @pytest.mark.parametrize("fields", [{"parts": 2}, {"each_host": True}])
 def test_a_job_with_children_never_reaches_a_leader_that_would_ignore_them(fields):
     job = Job(name="a", handler="h", **fields)
-    assert _is_newer(job)
     with pytest.raises(RequestError, match="too old"):
         newer_fields.refuse(job_pb2.CreateJobRequest(job=to_job(job)), 5)
 

@@ -15,13 +15,11 @@ from tocsin.access import (
     Identity,
     IssuedToken,
     Issuer,
-    NamespacePolicy,
     Principal,
     SignInSession,
     Token,
 )
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.errors import FailedPrecondition
 from tocsin.v1 import access_pb2
 
 FOLLOW_INTERVAL_S = 1.0
@@ -41,13 +39,6 @@ def generate_token(principal: str, expire_time: datetime | None = None) -> Issue
         expire_time = datetime.now(UTC).replace(microsecond=0) + TEAM_TOKEN_LIFETIME
     secret = new_token()
     return IssuedToken(Token(token_hash(secret).hex(), principal, expire_time), secret)
-
-
-def _has_newer_settings(policy: NamespacePolicy) -> bool:
-    """Whether a policy sets anything that release 0.2.0 does not know."""
-    return policy != NamespacePolicy(
-        policy.name, policy.queues, policy.fence_prefixes, policy.max_jobs, policy.max_pending_runs
-    )
 
 
 class AccessCalls(ServiceCalls):
@@ -82,31 +73,15 @@ class AccessCalls(ServiceCalls):
         Returns:
             A description of each change.
         """
-        if any(map(_has_newer_settings, policy.namespaces)):
-            await self._require_newer_leader(
-                "supports only the quotas max_jobs and max_pending_runs, and no max_priority"
-            )
-        elif reinstate:
-            await self._require_newer_leader("cannot reinstate tokens")
-        if policy.bindings:
-            await self._require_schema(6, "bindings")
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
         request.prune_bindings = prune
         request.reinstate, request.request_id = reinstate, request_id or new_request_id()
+        await self._require_fields(request)
         response = await self._pool.call(
             lambda s: s.access.ApplyAccess, request, within=self.timeout
         )
         return list(response.changes)
-
-    async def _require_newer_leader(self, lack: str) -> None:
-        """Fails if the leader runs a release that would silently ignore newer fields."""
-        probe = access_pb2.ApplyAccessRequest(validate_only=True, request_id=new_request_id())
-        response = await self._pool.call(lambda s: s.access.ApplyAccess, probe, within=self.timeout)
-        if response.supported_schema < 6:
-            raise FailedPrecondition(
-                f"the leader {lack}; upgrade every node first", reason="SCHEMA_TOO_OLD"
-            )
 
     async def get_access(self) -> AccessPolicy:
         """Returns all principals, namespace policies and non-root tokens.

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
+from google.protobuf.message import Message
+
+from tocsin._newer_fields import newest_field
 from tocsin._transport.channel import Pool
 from tocsin._transport.directory import pinned
 from tocsin.errors import ApiError, FailedPrecondition
@@ -23,6 +26,11 @@ class ServiceCalls:
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         """Has one shard alone answer the calls that are made in the block."""
         return pinned(shard)
+
+    async def _require_fields(self, request: Message) -> None:
+        """Raises FailedPrecondition if a node is so old that it would ignore part of a request."""
+        if (field := newest_field(request, self._schema)) is not None:
+            await self._require_schema(field.schema, f"the field {field.name}")
 
     async def _require_schema(self, schema: int, feature: str) -> None:
         """Raises FailedPrecondition if a node is so old that it would ignore a feature."""

@@ -43,21 +43,6 @@ UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # maximum jobs in one ApplyJobs call
 BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
 BATCHES_MAX = 4  # maximum concurrent calls
-_NEWER_FIELDS = "a setting of this job that release 0.3.0 added"
-_INPUT = "the params, args or env of a trigger"
-
-
-def _is_newer(job: Job) -> bool:
-    """Whether a leader before 0.3.0 would silently drop a safeguard of this job."""
-    if job.params:
-        return True
-    if job.notify is not None and (job.notify.after_failures or job.notify.summary):
-        return True
-    if job.needs or job.keep_runs or job.uncounted_drains:
-        return True
-    if job.parts != 0 or job.each_host:
-        return True
-    return bool(job.start_paused or job.finish_within or job.pause_after_failures)
 
 
 class JobCalls(RunCalls):
@@ -88,8 +73,7 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
-        if _is_newer(job):
-            await self._require_schema(6, _NEWER_FIELDS)
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
@@ -141,8 +125,7 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
-        if _is_newer(wanted):
-            await self._require_schema(6, _NEWER_FIELDS)
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
         return _convert.from_update(response)
 
@@ -235,18 +218,9 @@ class JobCalls(RunCalls):
         request_id = request_id_or_new(request_id)
         results: list[JobResult] = []
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
-        has_newer = False
-
-        def noted() -> Iterator[Job]:
-            nonlocal has_newer
-            for job in jobs:
-                has_newer = has_newer or _is_newer(job)
-                yield job
-
         try:
-            for number, batch in enumerate(_batches(noted())):
-                if has_newer:
-                    await self._require_schema(6, _NEWER_FIELDS)
+            for number, batch in enumerate(_batches(jobs)):
+                await self._require_fields(batch)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))
                 if len(calls) >= BATCHES_MAX:
@@ -400,8 +374,7 @@ class JobCalls(RunCalls):
             resume_time=pause_end(until),
             request_id=request_id_or_new(request_id),
         )
-        if hold or until is not None:
-            await self._require_schema(6, "a pause that holds or has an end")
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.PauseJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
@@ -419,8 +392,7 @@ class JobCalls(RunCalls):
         request = job_pb2.ResumeJobRequest(
             name=name, skip=skip, request_id=request_id_or_new(request_id)
         )
-        if skip:
-            await self._require_schema(6, "a resume that skips")
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
@@ -491,7 +463,7 @@ class JobCalls(RunCalls):
             request.traceparent, request.tracestate = trace
         if params or args or env:
             put_input(request, params, args, env)
-            await self._require_schema(6, _INPUT)
+        await self._require_fields(request)
         if at is None and delay is None:
             run = await self._triggers.trigger(request, within=self.timeout)
         else:
@@ -525,7 +497,8 @@ class JobCalls(RunCalls):
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
         if any(each.params or each.args or each.env for each in wanted):
-            await self._require_schema(6, _INPUT)
+            # Before the first batch, so that a refusal creates no run.
+            await self._require_schema(6, "the params, args or env of a trigger")
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
             return await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
@@ -724,8 +697,7 @@ class JobCalls(RunCalls):
         )
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
-        if downstream:
-            await self._require_schema(6, "a backfill of downstream jobs")
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.BackfillJob, request, within=self.timeout)
         return _convert.from_backfill(response.backfill)
 

@@ -111,8 +111,7 @@ class QueueCalls(ServiceCalls):
             resume_time=pause_end(until),
             request_id=request_id or new_request_id(),
         )
-        if until is not None:
-            await self._require_schema(6, "a pause with an end")
+        await self._require_fields(request)
         response = await self._pool.call(
             lambda s: s.queues.PauseQueue, request, within=self.timeout
         )

@@ -273,8 +273,7 @@ class RunCalls(ServiceCalls):
             downstream=downstream,
             request_id=request_id or new_request_id(),
         )
-        if ignore_needs or downstream:
-            await self._require_schema(6, "a retry with ignore_needs or downstream")
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout)
         return _convert.from_item_results([*response.results, *response.downstream])
 
@@ -344,8 +343,7 @@ class RunCalls(ServiceCalls):
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
         )
-        if ignore_needs:
-            await self._require_schema(6, "a retry with ignore_needs")
+        await self._require_fields(request)
         return await _to_the_end(
             lambda: self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout),
             progress,

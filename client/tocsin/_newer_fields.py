@@ -1,0 +1,101 @@
+"""The request fields that an older leader would ignore, and so do something else than was asked.
+
+The client and the node both read this table. The client asks for the cluster's schema before it
+sends such a field, and a node does not forward one to a leader that may be too old.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import DecodeError, Message
+
+from tocsin.v1 import job_pb2
+
+_INPUT = ("params", "args", "env")
+# By the schema that they need, and then by message.
+FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
+    6: {
+        "Job": (
+            *("params", "needs", "needs_timeout", "keep_runs", "uncounted_drains"),
+            *("parts", "each_host", "max_parallel", "tolerate", "host_wait"),
+            *("finish_within", "pause_after_failures", "start_paused"),
+        ),
+        "Notify": ("after_failures", "summary"),
+        "PauseJobRequest": ("hold", "resume_time"),
+        "ResumeJobRequest": ("skip",),
+        "TriggerJobRequest": _INPUT,
+        "TriggerJobsRequest.Trigger": _INPUT,
+        "BackfillJobRequest": ("downstream",),
+        "RetryRunsRequest": ("ignore_needs", "downstream"),
+        "PauseQueueRequest": ("resume_time",),
+        "ApplyAccessRequest": ("reinstate", "bindings"),
+        "NamespacePolicy": (
+            *("max_priority", "max_payload_bytes", "max_checkpoint_bytes", "max_fences"),
+            *("max_calendars", "max_backfills", "max_watches", "max_log_followers"),
+            "max_queued_requests",
+        ),
+    },
+}
+_SCHEMAS = {
+    f"tocsin.v1.{message}.{name}": schema
+    for schema, messages in FIELDS.items()
+    for message, names in messages.items()
+    for name in names
+}
+_NEWEST = max(FIELDS)
+_ENCODED_JOBS = "tocsin.v1.ApplyJobsRequest.Columns.definitions"
+
+
+class NewerField(NamedTuple):
+    schema: int
+    name: str
+
+
+def newest_field(request: Message, known: int) -> NewerField | None:
+    """The field of a request that needs the newest schema. None if `known` is enough."""
+    if known >= _NEWEST:
+        return None
+    newer = (each for each in _set_fields(request) if each.schema > known)
+    return max(newer, key=lambda each: each.schema, default=None)
+
+
+def _set_fields(message: Message) -> Iterator[NewerField]:
+    for field, value in message.ListFields():
+        if (schema := _SCHEMAS.get(field.full_name)) is not None and not _is_zero_duration(value):
+            yield NewerField(schema, field.name)
+        items: Iterable[Message] = ()
+        if field.full_name == _ENCODED_JOBS:
+            items = map(_decoded_job, value)
+        elif field.message_type is not None and _may_hold_any(field.message_type):
+            items = [value] if isinstance(value, Message) else value
+        for item in items:
+            yield from _set_fields(item)
+
+
+def _is_zero_duration(value: object) -> bool:
+    """It turns a setting off, as leaving it out does."""
+    return isinstance(value, Duration) and not value.ByteSize()
+
+
+def _decoded_job(data: bytes) -> job_pb2.Job:
+    try:
+        return job_pb2.Job.FromString(data)
+    except DecodeError:
+        return job_pb2.Job()  # The leader reports the error.
+
+
+@functools.cache
+def _may_hold_any(descriptor: Any) -> bool:
+    """Whether a message, or one inside it, has a field of the table. It is false for a map."""
+    found = [descriptor]
+    for message in found:
+        for field in message.fields:
+            if field.full_name in _SCHEMAS or field.full_name == _ENCODED_JOBS:
+                return not descriptor.GetOptions().map_entry
+            if field.message_type is not None and field.message_type not in found:
+                found.append(field.message_type)
+    return False

@@ -1,0 +1,128 @@
+"""No request field that a release lacks can reach its leader unnoticed."""
+
+import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
+from tests.protos.test_rules import files
+from tests.support.released import each_release
+from tocsin._newer_fields import FIELDS, newest_field
+from tocsin.v1 import access_pb2, job_pb2, queue_pb2
+from tocsin_node.admission import RequestError
+from tocsin_node.service import newer_fields
+
+# Fields that an older leader may ignore, by the reason.
+EXEMPT = {
+    "output only": """
+        Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
+        Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
+        Token.reinstate_until_time
+    """,
+    "it only shapes the answer to a read": """
+        GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
+        ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
+        GetDiagnosticsRequest.compare_states
+    """,
+    "it does not change what runs": """
+        Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
+        TriggerJobsRequest.Trigger.traceparent TriggerJobsRequest.Trigger.tracestate
+        Completions.Item.details
+    """,
+    "it offers a feature, or is sent only after the leader has offered one": """
+        Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
+        Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
+        Completions.Item.withdrawn ApplyJobsRequest.columns
+    """,
+    "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
+    "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
+        RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline
+    """,
+}
+
+
+def short(descriptor):
+    return descriptor.full_name.removeprefix("tocsin.v1.")
+
+
+def added_fields(release):
+    """The fields that the release lacks, in the requests of the methods that it has."""
+    released = FileDescriptorSet.FromString((release.data / "protos.binpb").read_bytes()).file
+    methods = {(s.name, each.name) for file in released for s in file.service for each in s.method}
+    messages = [(each.name, each) for file in released for each in file.message_type]
+    for name, message in messages:
+        messages += [(f"{name}.{each.name}", each) for each in message.nested_type]
+    known = {f"{name}.{field.name}" for name, message in messages for field in message.field}
+    requests = [
+        method.input_type
+        for file in files()
+        for service in file.services_by_name.values()
+        for method in service.methods
+        if (service.name, method.name) in methods
+    ]
+    for message in requests:
+        for field in message.fields:
+            inner = field.message_type
+            if short(field) not in known:
+                yield short(field)
+            elif inner and inner.file.package == "tocsin.v1" and inner not in requests:
+                requests.append(inner)
+
+
+def listed(newer_than=0):
+    return {
+        f"{message}.{name}"
+        for schema, messages in FIELDS.items()
+        for message, names in messages.items()
+        for name in names
+        if schema > newer_than
+    }
+
+
+def exempt():
+    return {name for names in EXEMPT.values() for name in names.split()}
+
+
+@each_release
+def test_every_added_request_field_is_listed_or_exempt(release):
+    missing = set(added_fields(release)) - listed(release.schema) - exempt()
+    assert not missing, "add these to tocsin/_newer_fields.py, or to EXEMPT with a reason"
+
+
+def test_both_tables_name_only_fields_that_exist():
+    pool = job_pb2.DESCRIPTOR.pool
+    assert all(pool.FindFieldByName(f"tocsin.v1.{name}") for name in listed() | exempt())
+    assert not listed() & exempt()
+
+
+def in_columns(**job):
+    return job_pb2.ApplyJobsRequest(
+        columns={"definitions": [job_pb2.Job(**job).SerializeToString()]}
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        ("finish_within", job_pb2.CreateJobRequest(job={"finish_within": {"seconds": 5}})),
+        ("after_failures", job_pb2.UpdateJobRequest(job={"notify": {"after_failures": 2}})),
+        ("each_host", job_pb2.ApplyJobsRequest(jobs=[{}, {"each_host": {}}])),
+        ("keep_runs", in_columns(keep_runs=3)),
+        ("resume_time", queue_pb2.PauseQueueRequest(resume_time={"seconds": 5})),
+        ("max_priority", access_pb2.ApplyAccessRequest(namespaces=[{"max_priority": 0}])),
+    ],
+)
+def test_a_node_forwards_a_newer_field_only_at_its_schema(name, message):
+    newer_fields.refuse(message, 6)
+    with pytest.raises(RequestError, match=f"too old for the field {name}"):
+        newer_fields.refuse(message, 5)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        job_pb2.CreateJobRequest(job={"labels": {"a": "b"}, "notify": {}, "finish_within": {}}),
+        in_columns(handler="h"),
+        job_pb2.ApplyJobsRequest(columns={"definitions": [b"\xff"]}),  # The leader rejects it.
+    ],
+)
+def test_a_request_without_newer_fields_needs_no_schema(message):
+    assert newest_field(message, 0) is None
