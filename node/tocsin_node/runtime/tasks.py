@@ -13,6 +13,7 @@ Keep the returned task, because the event loop holds only a weak reference, and 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
@@ -23,6 +24,39 @@ RESTART_MAX_S = 30.0
 log = logging.getLogger("tocsin_node.tasks")
 
 _T = TypeVar("_T")
+
+
+class RestartLoop:
+    """Repeats work after a pause that doubles from `min_s` up to `max_s`.
+
+    Work that has run for `max_s` gets the shortest pause again.
+
+    Attributes:
+        pause_s: the pause that follows the current run.
+        stopping: set it to end the pause and prevent further runs.
+    """
+
+    def __init__(self, min_s: float, max_s: float) -> None:
+        self._min_s, self._max_s = min_s, max_s
+        self.pause_s = min_s
+        self.stopping = asyncio.Event()
+
+    def reset(self) -> None:
+        self.pause_s = self._min_s
+
+    async def run(self, work: Callable[[], Awaitable[bool]]) -> None:
+        """Calls `work` for as long as it returns True, which asks for a restart."""
+        while not self.stopping.is_set():
+            timer = asyncio.get_running_loop().call_later(self._max_s, self.reset)
+            try:
+                if not await work():
+                    return
+            finally:
+                timer.cancel()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.pause_s):
+                    await self.stopping.wait()
+            self.pause_s = min(2 * self.pause_s, self._max_s)
 
 
 def spawn(
@@ -68,18 +102,15 @@ def _start(
 
 
 async def _restarting(loop: Callable[[], Awaitable[object]], name: str) -> None:
-    pause_s = RESTART_MIN_S
-    while True:
-        lasted = asyncio.Event()
-        timer = asyncio.get_running_loop().call_later(RESTART_MAX_S, lasted.set)
+    restarts = RestartLoop(RESTART_MIN_S, RESTART_MAX_S)
+
+    async def fails() -> bool:
         try:
             await loop()
-            return
         except Exception:
-            if lasted.is_set():
-                pause_s = RESTART_MIN_S
+            pause_s = restarts.pause_s
             log.exception("%s failed with an internal error; restarting in %g s", name, pause_s)
-        finally:
-            timer.cancel()
-        await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, RESTART_MAX_S)
+            return True
+        return False
+
+    await restarts.run(fails)

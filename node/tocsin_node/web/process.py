@@ -22,7 +22,7 @@ import msgspec
 
 from tocsin_node.config import Config
 from tocsin_node.runlogs.membership import Membership
-from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.tasks import RestartLoop, keep_running
 
 RESTART_MIN_S = 1.0
 RESTART_MAX_S = 60.0
@@ -41,7 +41,7 @@ class WebProcess:
         level = logging.getLevelName(log.getEffectiveLevel())
         self._arguments = str(config.path), node_id, str(config.data_dir), level
         self._problem = self._follower_alarm = ""
-        self._pause_s = RESTART_MIN_S
+        self._restarts = RestartLoop(RESTART_MIN_S, RESTART_MAX_S)
 
     def alarms(self) -> Iterator[str]:
         if self._problem:
@@ -53,21 +53,24 @@ class WebProcess:
 
     async def supervise(self) -> None:
         """Runs until a removed node has handed over. Returns at once without a `web:` address."""
-        while self._node.web_address:
-            try:
-                reason = await self._run_once()
-            except OSError as error:
-                reason = str(error)
-            if self._membership().removed:
-                if reason != "exit code 0":
-                    log.warning("cannot hand over the run logs: %s", reason)
-                return
-            self._problem = f"the web process of node {self._node.id} is down: {reason}"
-            log.warning("%s; restarting it in %g s", self._problem, self._pause_s)
-            await asyncio.sleep(self._pause_s)
-            self._pause_s = min(RESTART_MAX_S, 2 * self._pause_s)
+        if self._node.web_address:
+            await self._restarts.run(self._run)
 
-    async def _run_once(self) -> str:
+    async def _run(self) -> bool:
+        """Runs the process once, and returns whether to restart it."""
+        try:
+            reason = await self._run_process()
+        except OSError as error:
+            reason = str(error)
+        if self._membership().removed:
+            if reason != "exit code 0":
+                log.warning("cannot hand over the run logs: %s", reason)
+            return False
+        self._problem = f"the web process of node {self._node.id} is down: {reason}"
+        log.warning("%s; restarting it in %g s", self._problem, self._restarts.pause_s)
+        return True
+
+    async def _run_process(self) -> str:
         command = sys.executable, "-P", "-m", "tocsin_node.web", *self._arguments
         child = await asyncio.create_subprocess_exec(
             *command, stdin=PIPE, stdout=PIPE, start_new_session=True
@@ -79,7 +82,8 @@ class WebProcess:
         try:
             line = await child.stdout.readline()
             if line == b"\n":
-                self._problem, self._pause_s = "", RESTART_MIN_S
+                self._problem = ""
+                self._restarts.reset()
                 log.info("dashboard at %s, pid %d", self._node.web_url, child.pid)
                 async for alarm in child.stdout:
                     self._follower_alarm = alarm.decode(errors="replace").strip()

@@ -12,13 +12,12 @@ import sys
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Sequence
 
-from tocsin_node.clock import HostClock
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED
-from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.tasks import RestartLoop, keep_running
 from tocsin_node.shards.process.link import Notice, Report, line, messages
 
 RESTART_MIN_S = 0.5
-RESTART_MAX_S = 30.0  # a process that has run for this long gets the shortest pause again
+RESTART_MAX_S = 30.0
 
 log = logging.getLogger("tocsin_node.supervisor")
 
@@ -46,8 +45,9 @@ class Child:
         self._process: Process | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._notice: Notice = {}
-        self._stopping = asyncio.Event()
-        self.task = keep_running(self._keep, f"supervising shard {shard_id}")
+        self._restarts = restarts = RestartLoop(RESTART_MIN_S, RESTART_MAX_S)
+        self._stopping = restarts.stopping
+        self.task = keep_running(lambda: restarts.run(self._run), f"supervising shard {shard_id}")
 
     def stop(self) -> None:
         """Asks the process to stop. `task` ends when it has."""
@@ -66,39 +66,32 @@ class Child:
                 os.kill(self._process.pid, signal.SIGTERM)
                 os.kill(self._process.pid, signal.SIGCONT)
 
-    async def _keep(self) -> None:
-        clock, pause_s = HostClock(), RESTART_MIN_S
-        while not self._stopping.is_set():
-            started_ms = clock.elapsed_ms()
-            try:
-                self.exit_code = code = await self._run_once()
-            except OSError as error:
-                self.exit_code = code = EXIT_NOT_STARTED
-                self.report = Report(error=str(error))
-            is_final = self.report.removed or code == EXIT_FATAL
-            self.has_failed = is_final or (code > 0 and not self.report.ready)
-            self.is_settled = True
-            if self._stopping.is_set():
-                return
-            if self.report.removed:
-                log.info("shard %d has removed this node, which exits once all have", self.shard_id)
-                return
-            how = f"signal {-code}" if code < 0 else f"exit code {code}"
-            self.problem = self.report.error or how
-            if is_final:
-                self.problem += "; fix the cause, then restart the node"
-                log.error("shard %d stays down: %s", self.shard_id, self.problem)
-                return
-            if clock.elapsed_ms() - started_ms > RESTART_MAX_S * 1_000:
-                pause_s = RESTART_MIN_S
-            log.warning(
-                "shard %d ended with %s; restarting it in %g s", self.shard_id, how, pause_s
-            )
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), pause_s)
-            pause_s = min(RESTART_MAX_S, 2 * pause_s)
+    async def _run(self) -> bool:
+        """Runs the process once, and returns whether to restart it."""
+        try:
+            self.exit_code = code = await self._run_process()
+        except OSError as error:
+            self.exit_code = code = EXIT_NOT_STARTED
+            self.report = Report(error=str(error))
+        is_final = self.report.removed or code == EXIT_FATAL
+        self.has_failed = is_final or (code > 0 and not self.report.ready)
+        self.is_settled = True
+        if self._stopping.is_set():
+            return False
+        if self.report.removed:
+            log.info("shard %d has removed this node, which exits once all have", self.shard_id)
+            return False
+        how = f"signal {-code}" if code < 0 else f"exit code {code}"
+        self.problem = self.report.error or how
+        if is_final:
+            self.problem += "; fix the cause, then restart the node"
+            log.error("shard %d stays down: %s", self.shard_id, self.problem)
+            return False
+        pause_s = self._restarts.pause_s
+        log.warning("shard %d ended with %s; restarting it in %g s", self.shard_id, how, pause_s)
+        return True
 
-    async def _run_once(self) -> int:
+    async def _run_process(self) -> int:
         self.report, self._notice = Report(), {}
         ours, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=ours)
