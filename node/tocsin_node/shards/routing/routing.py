@@ -145,13 +145,6 @@ class Routing:
                 raise errors.unavailable(shard, error.message) from error
             raise
 
-    async def ask_owner(
-        self, namespace: str, method: Method, request: Message, context: CallContext
-    ) -> bytes:
-        """As `ask`, at the owner of a namespace. It waits for a move until the deadline."""
-        _, response = await self._follow(namespace, method, request, self.with_deadline(context))
-        return _bytes(response)
-
     async def ask_stream(
         self, shard: int, method: Method, request: Message, context: CallContext
     ) -> AsyncGenerator[bytes, None]:
