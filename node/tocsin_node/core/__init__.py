@@ -1,7 +1,6 @@
-"""What every replica replays: records, commands, and the one function that changes state.
+"""The deterministic state machine: records, commands, and the function that applies them.
 
-Nothing here asks for the time, chance, configuration, files or the network: two replicas that are
-given the same log reach the same state. Read model.py, then command.py, then machine.py, which says
-what applies each command. rules/ decides, store/ keeps records and indexes, and fastpath/ applies
-the common cases in bulk.
+Nothing here uses a clock, randomness, configuration, files or the network, so replicas with the
+same log reach the same state. Start with model.py, command/ and machine.py. rules/ defines what
+commands do, store/ keeps records and indexes, and fastpath/ applies common cases in bulk.
 """

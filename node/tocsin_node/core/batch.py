@@ -1,10 +1,9 @@
-"""Many commands in one operation of the log: fewer bytes, and one decoding for all.
+"""Packs many commands into one log operation, which is smaller and faster to decode.
 
-Owns the form alone. What is packed means what its commands mean one by one, in their order, and the
-machine answers each. Neighbours that say the same of many jobs or runs become a group that says it
-once: at midnight a thousand fires differ in the job's name, uid and version. Everything else keeps
-its own bytes. An operation that holds a single command is that command, as ever; a pack begins with
-a byte that no command can begin with, and groups have tags of their own.
+A pack means the same as its commands applied in order, and each still gets a result. Consecutive
+commands that differ only in their job or run become a group, which stores the common part once. An
+operation with a single command is just that command. A pack starts with a byte that no command can
+start with, and groups have their own tags.
 """
 
 from __future__ import annotations
@@ -30,8 +29,8 @@ from tocsin_node.core.command import (
 from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import AttemptOutcome
 
-MARK = b"\xc1"  # means nothing in msgpack, and never will
-COMMANDS_MAX = 1_000  # in one pack, so that applying it is a slice of work
+MARK = b"\xc1"  # a byte that MessagePack never uses
+COMMANDS_MAX = 1_000  # per pack; bounds the time to apply it
 BYTES_MAX = 64 * 1024  # of one pack, unless it is a single command
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED
@@ -42,7 +41,7 @@ class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Commands(Group, frozen=True, tag=0):
-    """Commands as they are."""
+    """Commands that are not grouped."""
 
     commands: list[AnyCommand]
 
@@ -104,7 +103,7 @@ _decoder: msgspec.msgpack.Decoder[list[AnyGroup]] = msgspec.msgpack.Decoder(list
 
 
 def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[bytes]:
-    """Operations that hold the commands, in their order; some may be groups already.
+    """Encodes commands and groups, in order, as log operations.
 
     `trim` omits added fields at their defaults, which takes time and matters only to older members.
     """
@@ -119,7 +118,7 @@ def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[byte
 
 
 def unpack(payload: bytes) -> list[AnyCommand | AnyGroup]:
-    """What an operation holds: one command, or groups, each to be answered by as many results.
+    """Decodes an operation into commands and groups. A group gets one result per item.
 
     Raises:
         UnknownCommand: a newer release wrote it; stop the node.
@@ -146,7 +145,7 @@ def unpack(payload: bytes) -> list[AnyCommand | AnyGroup]:
 
 
 def size(one: Command | Group) -> int:
-    """How many commands one of what `unpack` gives stands for."""
+    """The number of commands in a group, or 1 for a command."""
     if isinstance(one, Fires):
         return len(one.names)
     return len(one.runs) if isinstance(one, Grants | Successes) else 1
@@ -169,10 +168,10 @@ def single_commands(payload: bytes) -> list[AnyCommand]:
 def _pieces(
     commands: Sequence[Command | Group], written: Mapping[int, bytes]
 ) -> Iterator[Sequence[Command | Group]]:
-    """Neighbours that travel together.
+    """Splits commands into sequences that each fit in one pack.
 
     Args:
-        written: the bytes of what is a group already, by the object that it is.
+        written: the encoding of each existing group, by its `id()`.
     """
     if len(commands) == 1:
         yield commands
@@ -191,7 +190,7 @@ def _pieces(
 
 
 def _size_bytes(command: Command) -> int:
-    """About what a command takes in a pack; exact where it may be large."""
+    """Estimates a command's size in a pack. The estimate is close for those that can be large."""
     if isinstance(command, Complete):
         output = len(command.result) + len(command.error_message) + len(command.details)
         return 40 + len(command.run) + output
@@ -208,7 +207,7 @@ def _encode(value: object, trim: bool) -> bytes:
 
 def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes], trim: bool) -> bytes:
     groups: list[bytes] = []
-    alone: list[Command] = []  # neighbours that are in no group
+    alone: list[Command] = []  # consecutive commands that are in no group
     at = 0
     while at < len(commands):
         command = commands[at]
@@ -249,7 +248,7 @@ def _go_together(first: Command | Group, other: Command | Group) -> bool:
 
 
 def _is_plain(report: Complete) -> bool:
-    """Whether a group can say all that the report says."""
+    """Whether a report uses only the fields that `Successes` has."""
     return (
         report.outcome is _SUCCEEDED
         and not report.error_kind

@@ -148,8 +148,8 @@ from tocsin_node.core.rules import fence as fences
 from tocsin_node.core.store.results import begin_results
 from tocsin_node.core.store.state import State
 
-_KEEPS_RULES = SetZones.schema  # since which the release is changed by BeginTzdata alone
-IN_FLIGHT_MAX = 1_000  # runs that a restore names
+_KEEPS_RULES = SetZones.schema  # from this schema, only BeginTzdata changes `state.tzdata`
+IN_FLIGHT_MAX = 1_000  # run names kept in the record of a restore
 
 
 def apply_entry(
@@ -192,9 +192,9 @@ def apply_entry(
 
 
 def refusal(state: State, command: Command) -> Rejected | None:
-    """Why a request would be refused as the state is now; it changes nothing.
+    """Why the current state would reject a request, or None. It changes nothing.
 
-    So that what is refused anyway need not enter the log. When it does, it is checked again.
+    This keeps hopeless requests out of the log. A request that is logged is checked again.
     """
     if state.sharding.shards and (refused := _shard_refusal(state, command)) is not None:
         return refused
@@ -231,12 +231,12 @@ def _set_byte_limits(state: State, command: SetByteLimits) -> Result:
 
 
 def _begin_term(state: State, command: BeginTerm) -> Result:
-    if command.term > state.term:  # else it is a repeat whose first try had counted
+    if command.term > state.term:  # otherwise this repeats an applied command
         state.begin_term(Term(command.term, state.index, state.time_ms, command.node_id))
     state.limits = command.limits
     state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
     if state.schema < _KEEPS_RULES or not state.tzdata:
-        # Plans were made with the leader's release, and an older one must not undo that.
+        # Existing plans used the newest leader's tzdata, so an older leader must not lower it.
         state.tzdata = max(state.tzdata, command.tzdata, key=release_order)
     return Applied()
 
@@ -258,7 +258,7 @@ def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
     state.incarnation = command.incarnation
     if command.restored:
         access.suspend_tokens(state)
-        held = tuple(sorted(state.leases))  # on a node that loaded a snapshot they lie otherwise
+        held = tuple(sorted(state.leases))  # a restored replica has them in another order
         state.restored = Restored(state.index, state.time_ms, len(held), held[:IN_FLIGHT_MAX])
         for name in held:
             runs.end_lease(state, state.runs[name], "the cluster was restored from a backup")
@@ -352,8 +352,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     CopyChecked: copies.copy_checked,
 }
 
-# What is checked of a request before anything changes, as far as another command of the same entry
-# has no say in it.
+# Checks that can run before a command is proposed, because they do not depend on the other commands
+# of its entry.
 _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
     ApplyAccess: access.cannot_apply,
     RevokeToken: access.cannot_revoke,
@@ -368,7 +368,7 @@ _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
     DeleteCalendar: calendars.delete_refusal,
     AdvanceFence: fences.refusal,
     RemoveHost: hosts.cannot_remove,
-    CancelRuns: lambda state, command: None,  # but that its request id is another's
+    CancelRuns: lambda state, command: None,  # only its request id is checked
     RetryRuns: lambda state, command: None,
     SweepRuns: lambda state, command: None,
 }

@@ -1,4 +1,4 @@
-"""What applying a command yields: a value, or a reason why nothing was changed."""
+"""The result of applying a command: a value, or the reason why it was rejected."""
 
 from __future__ import annotations
 
@@ -16,34 +16,34 @@ class Reason(enum.StrEnum):
     RUN_NOT_FOUND = "RUN_NOT_FOUND"
     RUN_FINISHED = "RUN_FINISHED"
     ETAG_MISMATCH = "ETAG_MISMATCH"
-    REQUEST_EXPIRED = "REQUEST_EXPIRED"  # it may have been done, and be forgotten
+    REQUEST_EXPIRED = "REQUEST_EXPIRED"  # its id may have been applied and evicted
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
     UPSTREAM_UNSCHEDULED = "UPSTREAM_UNSCHEDULED"  # a needed job has no schedule
     DEPENDENCY_CYCLE = "DEPENDENCY_CYCLE"  # a job would run after itself
-    SCHEMA_TOO_OLD = "SCHEMA_TOO_OLD"  # a member does not understand such a command
-    SCHEMA_UNCONFIRMED = "SCHEMA_UNCONFIRMED"  # not every member has said that it understands it
+    SCHEMA_TOO_OLD = "SCHEMA_TOO_OLD"  # a member does not support the command
+    SCHEMA_UNCONFIRMED = "SCHEMA_UNCONFIRMED"  # a member has not reported its schema yet
     STALE_PLAN = "STALE_PLAN"  # the job changed since the leader planned: plan again
     FENCED = "FENCED"  # the lease is over, or a newer attempt has it
-    NOT_DUE = "NOT_DUE"  # would be early
+    NOT_DUE = "NOT_DUE"  # its time has not come
     NOT_READY = "NOT_READY"  # the run cannot be granted in its state
     BLOCKED = "BLOCKED"  # another run excludes this one now
-    RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only what failed or was cancelled can be retried by hand
+    RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only failed or cancelled runs can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
     RUN_IS_CHILD = "RUN_IS_CHILD"  # it is retried through its parent
     PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
     HOST_TAKEN = "HOST_TAKEN"  # the name belongs to another principal
     HOST_NOT_FOUND = "HOST_NOT_FOUND"
-    RUN_LAPSED = "RUN_LAPSED"  # the ledger says that its occurrence was skipped
+    RUN_LAPSED = "RUN_LAPSED"  # its occurrence is recorded as skipped
     UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
     PERMISSION_DENIED = "PERMISSION_DENIED"  # beyond what an owner or a team's principal may have
     TOKEN_EXISTS = "TOKEN_EXISTS"  # noqa: S105
     TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"
     CALENDAR_NOT_FOUND = "CALENDAR_NOT_FOUND"
-    CALENDAR_IN_USE = "CALENDAR_IN_USE"  # jobs name it
-    WIDE_CHANGE_IN_PROGRESS = "WIDE_CHANGE_IN_PROGRESS"  # a wide change of the same thing goes on
-    DEADLINE_PASSED = "DEADLINE_PASSED"  # the run never started, and must not any more
+    CALENDAR_IN_USE = "CALENDAR_IN_USE"  # jobs refer to it
+    WIDE_CHANGE_IN_PROGRESS = "WIDE_CHANGE_IN_PROGRESS"  # a conflicting bulk operation is active
+    DEADLINE_PASSED = "DEADLINE_PASSED"  # the run missed its start deadline
     WRONG_SHARD = "WRONG_SHARD"  # this shard does not own the namespace
     NAMESPACE_MOVING = "NAMESPACE_MOVING"
     SHARDS_TIED = "SHARDS_TIED"  # the write would tie namespaces of two shards
@@ -52,7 +52,7 @@ class Reason(enum.StrEnum):
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
-    """The command counted. `repeated`: it had counted before, and this is its answer once more."""
+    """The command took effect. `repeated` means that it did so earlier, and this is a duplicate."""
 
     value: object = None
     repeated: bool = False

@@ -1,8 +1,8 @@
-"""Many new jobs at once: what they have in common is read, checked and kept once.
+"""Creates many jobs at once, and decodes, checks and stores their common parts only once.
 
-Owns no rule: unless all jobs of a command are new, within every limit and defined by nothing that
-other jobs, calendars or subscriptions have a say in, each is created by jobs.py as a single one
-is. Random batches, stored both ways, hold both to be the same.
+This path applies only if all the jobs are new, within every limit, and refer to no other job,
+calendar or subscription. Otherwise rules/jobs.py creates them one by one. Property tests check that
+both paths give the same state.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcom
 from tocsin_node.core.store.jobs import add_jobs, by_namespace
 from tocsin_node.core.store.state import State
 
-_NO_REQUEST = RequestKey("", b"")  # of each job: the batch has one for all
+_NO_REQUEST = RequestKey("", b"")  # for each job; only the batch has a request id
 
 _T = TypeVar("_T")
 
 
 def create_jobs(state: State, command: CreateJobs) -> Result:
-    """As `apply_jobs`; if all were created it yields no more than the text that says so."""
+    """Like `apply_jobs`, but returns only the summary text if every job was created."""
     if (known := known_batch(state, command.request)) is not None:
         return known
     if create_all(state, command):
@@ -42,7 +42,7 @@ def create_jobs(state: State, command: CreateJobs) -> Result:
 
 
 def create_all(state: State, command: CreateJobs) -> bool:
-    """Stores the jobs, if that takes no more than this; False: nothing was done."""
+    """Stores all the jobs. Returns False, and changes nothing, if any needs the general path."""
     names, count = command.names, len(command.names)
     templates = list(map(state.interner.decoded, command.definitions))
     payloads = _each(command.payloads, count)
@@ -77,7 +77,7 @@ def create_all(state: State, command: CreateJobs) -> bool:
 
 
 def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
-    """The same jobs one by one."""
+    """Yields a `CreateJob` for each job of the batch."""
     names, count = command.names, len(command.names)
     templates = [state.interner.decoded(each) for each in command.definitions]
     numbers = _each(command.numbers, count)
@@ -99,7 +99,7 @@ def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
     added_bytes = sum(map(len, payloads))
     if added_bytes and 0 < state.byte_limits.payloads < state.usage.payload_bytes + added_bytes:
         return False
-    # A job that was deleted in this very entry has the uid that a new one of its name would get.
+    # A job that this entry deleted may already have the uid that a new one would get.
     if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
         return False
     return (count <= limits.jobs_per_namespace and not state.access.namespaces) or not any(

@@ -1,8 +1,7 @@
-"""The dead-man's switch: a job that must succeed within a time, or an alert is raised.
+"""`must_succeed_within`: raises an alert for a job that has not succeeded in time.
 
-Owns when the switch is due and what sets it back. It is read from the state alone, so whoever leads
-raises it, also when no worker ever came. The alert goes in the entry that ends its cause: a run of
-the job that succeeds, or a definition that asks for something else.
+The deadline depends only on the state, so any leader can raise the alert, even if no worker ever
+connected. A successful run clears it, and so does an edit of the setting.
 """
 
 from __future__ import annotations
@@ -18,19 +17,19 @@ from tocsin_node.core.store.state import State
 
 
 def begun(spec: JobSpec, *, now_ms: int) -> AlertState | None:
-    """The switch of a new job, or of one whose definition asks for another time than before."""
+    """The initial alert state for a definition; None if it has no success deadline."""
     return AlertState(now_ms) if spec.must_succeed_within_ms else None
 
 
 def edited(job: Job, spec: JobSpec, *, now_ms: int) -> AlertState | None:
-    """The switch under a changed definition: the same if it asks for the same, else a new one."""
+    """The alert state after an edit. It restarts only if `must_succeed_within` has changed."""
     if job.template.must_succeed_within_ms == spec.must_succeed_within_ms:
         return job.watch
     return begun(spec, now_ms=now_ms)
 
 
 def set_back(state: State, run: Run) -> None:
-    """Takes note of a run that has ended well."""
+    """Restarts the job's success deadline if the run succeeded."""
     job = state.job(run.job)
     if run.state is RunState.SUCCEEDED and job is not None and job.watch is not None:
         watch = AlertState(job.watch.from_ms, last_success_ms=state.time_ms)

@@ -40,25 +40,25 @@ from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
 from tocsin_node.core.store.state import State
 
-AT_ONCE_MAX = 100  # runs of one backfill that are not over, and of one entry
-REASON = "backfill"  # why the ledger says RUN of what was missed or skipped before
-_NONE = "."  # no request id is that
+AT_ONCE_MAX = 100  # unfinished runs of one backfill, and runs created by one entry
+REASON = "backfill"  # the ledger's reason for a missed or skipped time that was run later
+_NONE = "."  # not a valid request id
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What a backfill is about; kept as the subject of its wide change."""
+    """The parameters of a backfill, stored as the subject of its bulk operation."""
 
     job: str
     from_ms: int  # nominal times, both inclusive
     to_ms: int
     at_once: int
-    again: str = ""  # the request id, where occurrences run whatever became of them
+    again: str = ""  # with `--again`, the request id
     cancelled: bool = False
 
     @classmethod
     def read(cls, subject: str) -> Self:
-        """What `words` wrote."""
+        """Parses the output of `words`."""
         job, from_ms, to_ms, at_once, again, end = subject.split(" ")
         again = "" if again == _NONE else again
         return cls(job, int(from_ms), int(to_ms), int(at_once), again, end == "cancelled")
@@ -73,17 +73,17 @@ class Order:
 
 
 def cursor_at(time_ms: int) -> str:
-    """The cursor of a backfill that has dealt with everything up to an instant."""
+    """The cursor of a backfill that has processed all times up to an instant."""
     return f"{time_ms:020}"
 
 
 def after_ms(change: BulkOperation) -> int:
-    """Everything up to here is dealt with."""
+    """The instant up to which a backfill has processed all times."""
     return int(change.cursor) if change.cursor else Order.read(change.subject).from_ms - 1
 
 
 def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | None:
-    """The backfill of a job that goes on; with `over` the newest, whether or not it does."""
+    """The job's active backfill or, with `over`, its newest one even if that has ended."""
     known = state.wide if over else state.wide_active
     for change in reversed(known.values()):
         if change.kind is WideKind.BACKFILL and Order.read(change.subject).job == name:
@@ -92,7 +92,7 @@ def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | No
 
 
 def unfinished(state: State, name: str) -> list[str]:
-    """The runs of backfills of a job that are not over."""
+    """The names of a job's unfinished backfill runs."""
     names = (*state.pending.get(name, ()), *state.active.get(name, ()))
     return [run for run in names if state.runs[run].cause is Cause.BACKFILL]
 
@@ -105,7 +105,7 @@ def wait_note(state: State, name: str) -> str:
 
 
 def may_run(kept: Range) -> bool:
-    """Whether what a range of the ledger holds never ran, and not because a calendar says so."""
+    """Whether the times of a ledger range never ran, and no calendar excluded them."""
     return kept.outcome is Outcome.MISSED or (
         kept.outcome is Outcome.SKIPPED and kept.reason != EXCLUDED
     )
@@ -136,7 +136,7 @@ def cannot_begin(state: State, command: BeginBackfill) -> Rejected | None:
 
 
 def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
-    """Why runs of a backfill cannot be made now; None when they can."""
+    """Why a backfill cannot create these runs now; None if it can."""
     change = state.wide_active.get(command.change)
     if change is None or change.kind is not WideKind.BACKFILL:
         return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has ended")
@@ -160,14 +160,14 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
 
 
 def divide(state: State, name: str, command: BackfillRuns) -> None:
-    """Says in the ledger that the occurrences of a command get runs of their own."""
+    """Splits a ledger range, and records the command's times as RUN."""
     found = _divided(state, name, command)
     assert found is not None, f"{command} was checked"
     divide_range(state, name, *found)
 
 
 def _divided(state: State, name: str, command: BackfillRuns) -> tuple[Range, list[Range]] | None:
-    """The range that a command is about, and what it becomes; None if it is none of that kind."""
+    """The ledger range that a command splits, and its parts. None if they no longer match."""
     ranges, times = state.ledger[name].ranges, command.times
     at = bisect_left(ranges, times[0], key=lambda one: one.to_ms)
     if at == len(ranges):
@@ -209,7 +209,7 @@ def begin_backfill(state: State, command: BeginBackfill) -> Result:
     if (refused := cannot_begin(state, command)) is not None:
         return refused
     if state.index in state.wide:
-        # Its id would be that of another change that began in this very entry.
+        # The log index is the id, and another bulk operation already has it.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     at_once = min(max(command.at_once, 1), AT_ONCE_MAX)
     order = Order(command.name, command.from_ms, command.to_ms, at_once, command.again)

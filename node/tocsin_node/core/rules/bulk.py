@@ -1,22 +1,21 @@
-"""Wide changes: one decision about many jobs or runs, carried out in bounded entries.
+"""Bulk operations: changes to many jobs or runs, applied in bounded log entries.
 
-Owns the record of each (what it is about, its planning instant, how far it has come), and the
-question which change holds a job: one that has not reached it yet, so that the job must neither
-fire nor be edited on its old plan. Whoever leads carries it on from the state (leader/bulk.py), so
-a change survives its leader; its record says how far it is. Refuses to find what a change is about:
-the leader walks, a bounded piece at a time, and each step says in its own command what it does.
+Each has a record with its subject, planning time and progress, so a new leader can continue it. The
+leader finds the affected jobs (leader/bulk.py) and proposes one step at a time. An operation holds
+a job that it has not reached yet: that job may neither fire nor be edited on its old plan. Stored
+names and error messages call these operations "wide changes".
 
-How another kind is added:
+To add a kind:
 
-1. Give it a name in `WideKind`, and a command that begins it, whose handler calls `begin`; it names
-   what the change is about in `subject`, such as the release of a database or a stored filter.
-2. If a job that is not reached yet must not fire from its old instant, add the kind to `_HOLDS`: a
-   function that says from the state and the job whether the job still waits for the change. It must
-   turn false by the step, for instance because the job's version or something in its definition is
-   newer. Changes hold a job in the order of their ids, and each step is about the first of them.
-   The ticker and the edits then replan such a job on the spot, by the change's own step.
-3. Add its walk to leader/bulk.py: the names that it is about, in their order, and the command that
-   does one step. Its handler calls `count` when it has dealt with one.
+1. Add it to `WideKind`, with a command whose rule calls `begin`. The `subject` says what it
+   concerns, such as a tzdata release.
+
+2. If jobs must not fire before it reaches them, add a function to `_HOLDS` that tests whether a job
+   still waits. The step must make it false, for example by giving the job a new version. Operations
+   apply to a job in order of id. The ticker and edits apply the step early to a job that they need.
+
+3. In leader/bulk.py, list the affected names in order, and build the command for one step. Its rule
+   calls `count` for each finished item.
 """
 
 from __future__ import annotations
@@ -30,18 +29,18 @@ from tocsin_node.core.model import BulkOperation, Job, ScheduleKind, WideKind
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
-ENDED_MAX = 100  # changes that are over and still told of
+ENDED_MAX = 100  # ended operations that are kept for status queries
 
 
 def begin(
     state: State, kind: WideKind, subject: str, *, total: int, walk: bool = False
 ) -> BulkOperation:
-    """Begins a wide change in the present entry, whose cluster time is its planning instant.
+    """Begins a bulk operation. The entry's time is its planning time.
 
-    Its id is the log index, so one entry begins at most one; a change of nothing is over at once.
+    Its id is the log index, so an entry can begin only one. One with no items ends at once.
 
     Args:
-        walk: there may be more than the total says, so whoever leads has to look.
+        walk: `total` may be too low, so the leader must search even if it is 0.
     """
     ended_ms = None if total or walk else state.time_ms
     change = BulkOperation(
@@ -53,7 +52,7 @@ def begin(
 
 
 def holding(state: State, job: Job) -> BulkOperation | None:
-    """The oldest change that is to replan a job and has not yet; None: the job's plan is valid."""
+    """The oldest operation that has yet to replan a job; None if the job's plan is valid."""
     for change in state.wide_active.values():
         holds = _HOLDS.get(change.kind)
         if holds is not None and holds(state, change, job):
@@ -62,7 +61,7 @@ def holding(state: State, job: Job) -> BulkOperation | None:
 
 
 def going_on(state: State, kind: WideKind, subject: str) -> BulkOperation | None:
-    """The change of that kind and subject that is not over."""
+    """The active operation with this kind and subject, if any."""
     for change in state.wide_active.values():
         if (change.kind, change.subject) == (kind, subject):
             return change
@@ -70,7 +69,7 @@ def going_on(state: State, kind: WideKind, subject: str) -> BulkOperation | None
 
 
 def latest(state: State, kind: WideKind, subject: str) -> BulkOperation | None:
-    """The newest change of that kind and subject that is known, over or not."""
+    """The newest operation with this kind and subject, active or ended."""
     for change in reversed(state.wide.values()):
         if (change.kind, change.subject) == (kind, subject):
             return change
@@ -78,9 +77,9 @@ def latest(state: State, kind: WideKind, subject: str) -> BulkOperation | None:
 
 
 def settle_until_ms(change: BulkOperation, job: Job) -> int:
-    """The planning instant for one job: what was decided already is not decided again.
+    """The time up to which a job is decided under its old plan. It is never before its mark.
 
-    New rules of zones go on from the mark: whatever is open then is planned by them, see zones.py.
+    New time zone rules apply from the mark, to every undecided time; see zones.py.
     """
     if change.kind is WideKind.TZDATA:
         return job.mark_time_ms
@@ -88,7 +87,7 @@ def settle_until_ms(change: BulkOperation, job: Job) -> int:
 
 
 def calendars_after(state: State, change: BulkOperation, job: Job) -> tuple[int, ...]:
-    """The calendar versions that a job is planned under once a change has reached it."""
+    """The calendar versions that a job uses once an operation has reached it."""
     if change.kind is WideKind.TZDATA:
         return tuple(
             change.id if state.calendars[name].version == change.id else version
@@ -101,7 +100,7 @@ def calendars_after(state: State, change: BulkOperation, job: Job) -> tuple[int,
 
 
 def count(state: State, id_: int) -> None:
-    """Notes that a change has dealt with one more job or run."""
+    """Counts one more finished job or run of an operation."""
     change = state.wide_active.get(id_)
     if change is not None:
         state.put_wide(replace(change, done=change.done + 1))
@@ -111,7 +110,7 @@ def advance(state: State, command: AdvanceWide) -> Result:
     change = state.wide_active.get(command.change)
     if change is None:
         return _over(command.change)
-    if command.cursor > change.cursor:  # else an older leader's, or a repeat
+    if command.cursor > change.cursor:  # otherwise it is a repeat, or from an earlier leader
         state.put_wide(replace(change, cursor=command.cursor))
     return Applied()
 
@@ -136,7 +135,7 @@ def _over(id_: int) -> Rejected:
 
 
 def _calendar_holds(state: State, change: BulkOperation, job: Job) -> bool:
-    """A calendar's version is the id of the change that brings it to its jobs."""
+    """A calendar's version is the id of the operation that applies it to its jobs."""
     spec = job.template
     if change.subject not in spec.exclusions or job.deleted:
         return False

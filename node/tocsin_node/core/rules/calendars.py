@@ -1,8 +1,7 @@
-"""Exclusion calendars: which may be set and deleted, and which a definition may name.
+"""Creates, changes and deletes exclusion calendars.
 
-Owns that a calendar is there as long as a job names it, and that changing one begins a wide change
-of its jobs (wide.py). Refuses to know what a calendar excludes: the leader evaluates it, and each
-decision carries what came of it.
+A calendar cannot be deleted while a job refers to it. Changing one begins a bulk operation that
+replans its jobs (bulk.py). Only the leader evaluates calendars; its decisions carry the results.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from tocsin_node.core.rules import bulk, capacity, checks, zones
 from tocsin_node.core.store.history import drop_calendar, put_calendar
 from tocsin_node.core.store.state import State
 
-EXCLUDED = "excluded"  # why the ledger says SKIPPED of what a calendar excludes
+EXCLUDED = "excluded"  # the ledger's reason for a time that a calendar excludes
 
 
 def refusal(state: State, spec: JobSpec) -> Rejected | None:
-    """Why a definition that was planned on the leader cannot count; None when it can."""
+    """Rejects a definition whose calendars are missing, or changed after it was planned."""
     if not spec.exclusions:
         return None
     for name in spec.exclusions:
@@ -37,7 +36,7 @@ def not_found(name: str) -> Rejected:
 
 
 def set_calendar(state: State, command: SetCalendar) -> Result:
-    """Stores a calendar. The answer is the calendar as it is then."""
+    """Stores a calendar, and returns it."""
     if (
         known := checks.known_request(state, command.request, state.calendars, command.name)
     ) is not None:
@@ -46,10 +45,10 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
         return refused
     old = state.calendars.get(command.name)
     if old is None and command.name in state.changed_calendars:
-        # Its version would be that of the calendar that was deleted in this very entry.
+        # The calendar that this entry deleted may already have this version.
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was deleted in the same entry")
     if state.index in state.wide:
-        # Its id would be that of another change that began in this very entry.
+        # The log index is the id, and another bulk operation already has it.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     calendar = Calendar(
         command.name, state.index, state.index, command.spec, state.time_ms, state.time_ms
@@ -64,7 +63,7 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
 
 
 def set_refusal(state: State, command: SetCalendar) -> Rejected | None:
-    """Why a calendar cannot be stored, whatever else is in the entry."""
+    """The checks of `set_calendar` that do not depend on other commands of the entry."""
     old = state.calendars.get(command.name)
     if (old.version if old is not None else 0) != command.version:
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was changed concurrently")

@@ -1,7 +1,4 @@
-"""What commands ask alike: whether a request was seen before; and how the same refusals read.
-
-Owns the memory of requests, which makes repeating one harmless. Changes nothing else.
-"""
+"""Helpers that rules share: detection of repeated requests, and common rejections."""
 
 from __future__ import annotations
 
@@ -16,15 +13,15 @@ from tocsin_node.core.store.state import State
 def known_request(
     state: State, key: RequestKey, subjects: dict[str, Any], name: str | None = None
 ) -> Result | None:
-    """The answer to a request that was accepted before: its subject as it is now.
+    """The result for a request that was already accepted: its subject's current value.
 
-    One that was first sent at a time of which requests have been forgotten is refused: it may be
-    one of them, and must not be done again.
+    Returns None for a new request. One that is older than the retained request ids is rejected,
+    because it may already have been applied.
 
     Args:
-        name: what the request is about, to find its floor; see `Requests.floor_of`.
+        name: the request's subject, to find its floor; see `Requests.floor_of`.
     """
-    if not key.id:  # one of many jobs, under the request of all
+    if not key.id:  # an item of a batch; the batch has the id
         return None
     known = state.requests.find(key)
     if known is None:

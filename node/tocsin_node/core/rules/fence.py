@@ -1,8 +1,8 @@
-"""Fences: for each resource the highest fencing token that was shown for it.
+"""Fences: the highest fencing token presented for each resource.
 
-For targets that cannot compare tokens themselves. Only the live lease of a run moves a fence, and
-only up, so an attempt whose lease is over learns it here. What a fence cannot do is close the gap
-between this check and the write that follows: docs/guide/fencing.md.
+They serve targets that cannot compare tokens themselves. Only a live lease can advance a fence, and
+only upwards. A lease can still expire between this check and the write that follows; see
+docs/guide/fencing.md.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from tocsin_node.core.store.state import State
 
 
 def advance(state: State, command: AdvanceFence) -> Result:
-    """Raises a fence to the token of a live lease, or says why not.
+    """Advances a fence to the token of a live lease.
 
     Returns:
-        The fence; or Rejected(FENCED) with the highest token and its run, when the lease is over or
-        a higher token, or the same one of another run, was there before.
+        The fence, or Rejected(FENCED) if the lease has ended, the fence has a higher token, or
+            another run presented the same token.
     """
     state.fences.drop_expired(state.time_ms)
     if (refused := refusal(state, command)) is not None:
@@ -42,7 +42,7 @@ def advance(state: State, command: AdvanceFence) -> Result:
 
 
 def refusal(state: State, command: AdvanceFence) -> Rejected | None:
-    """Why a fence cannot be raised by that token; None when it can, if there is room for it."""
+    """Why this token cannot advance a fence. It does not check the limit on fences."""
     if (refused := fence_ties.advance_refusal(state, command)) is not None:
         return refused
     run = state.runs.get(command.run)

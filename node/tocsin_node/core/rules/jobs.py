@@ -1,7 +1,7 @@
-"""What is done to jobs: created, changed, deleted, paused, resumed, planned anew, triggered.
+"""Creates, edits, deletes, pauses, resumes, replans and triggers jobs.
 
-Owns which change of a definition counts: one that was planned for the version and the mark that the
-job has now. fastpath/jobs.py stores a batch of new jobs together.
+An edit applies only if it was planned for the job's current version and mark. fastpath/jobs.py
+creates a batch of new jobs faster.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what became of a job of a batch, unless refused
+CREATED, CHANGED, UNCHANGED = "+", "~", "="  # outcomes of a job in a batch
 CREATED_PAUSED = "created paused"  # the note of such a pause
 DELETED = "its job was deleted"
-DELETED_RUNS_MAX = 100  # that the entry of a deletion cancels; the leader goes on with the others
+DELETED_RUNS_MAX = 100  # cancelled by the deletion itself; the leader cancels the rest
 
 
 def create_job(state: State, command: CreateJob) -> Result:
@@ -69,7 +69,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     if (refused := cannot_create(state, command)) is not None:
         return refused
     if command.name in state.changed_jobs:
-        # Its uid would be that of the job that was deleted in this very entry.
+        # The job that this entry deleted may already have this uid.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
     plan = state.interner.plan(command.plan)
     job = Job(
@@ -126,7 +126,7 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
 
 
 def _first_decided_ms(command: CreateJob) -> int:
-    """Where the ledger of a new job begins: at the oldest time that its creation decides."""
+    """The oldest time that a job's creation decides, where its ledger begins."""
     decided = [decision.first_ms for decision in command.decisions]
     return min(
         (time for time in decided if time is not None), default=command.plan.mark_time_ms + 1
@@ -166,10 +166,9 @@ def update_job(state: State, command: UpdateJob) -> Result:
 
 
 def apply_jobs(state: State, command: ApplyJobs) -> Result:
-    """Each job for itself; the request is remembered once, with what became of each.
+    """Applies each item independently, and stores one request record with all the outcomes.
 
-    Yields a result for each item, or its text; a repeat yields the text that `outcomes` made of
-    them.
+    Returns a result or text for each item. A repeat returns the summary from `outcomes`.
     """
     if (known := known_batch(state, command.request)) is not None:
         return known
@@ -187,7 +186,7 @@ def _apply_job(state: State, item: CreateJob | UpdateJob) -> Result:
 
 
 def known_batch(state: State, key: RequestKey) -> Result | None:
-    """As `checks.known_request`, of many jobs: what became of each."""
+    """Like `checks.known_request` for a batch. It returns the stored summary of outcomes."""
     known = checks.known_request(state, key, {}, "")
     if known is None or isinstance(known, Rejected):
         return known
@@ -195,9 +194,9 @@ def known_batch(state: State, key: RequestKey) -> Result | None:
 
 
 def outcomes(results: Sequence[Result | str]) -> str:
-    """What became of the jobs of a request, as counts: `3+ 1= 1JOB_EXISTS`.
+    """Run-length encodes the outcomes of a batch, as in `3+ 1= 1JOB_EXISTS`.
 
-    `+`: created; `~`: changed; `=`: it was so already; else why it was refused.
+    `+` is created, `~` changed and `=` unchanged. Anything else is the reason for a rejection.
     """
     marks = [outcome_mark(result) for result in results]
     return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
@@ -293,7 +292,7 @@ def resume_job(state: State, command: ResumeJob) -> Result:
 
 
 def replan_job(state: State, command: ReplanJob) -> Result:
-    """A step of a wide change, see wide.py; refused if the job no longer waits for it."""
+    """Applies a calendar change to one job; see bulk.py."""
     job = state.job(command.name)
     if job is None:
         return checks.no_job(command.name)
@@ -323,7 +322,7 @@ def replan_job(state: State, command: ReplanJob) -> Result:
 
 
 def replan_zones(state: State, command: ReplanZones) -> Result:
-    """A step of a change of the zone database, see zones.py; decides nothing."""
+    """Applies a tzdata update to one job, without deciding any time; see zones.py."""
     job = state.job(command.name)
     if job is None:
         return checks.no_job(command.name)
@@ -365,7 +364,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     job = state.jobs[command.name]
     name = f"{job.name}/manual-{command.request.id}"
     if name in state.runs:
-        # Its request id was forgotten before its run was: still the same trigger.
+        # The run outlived the record of its request id, but this is still a repeat.
         return Applied(state.runs[name], repeated=True)
     begins = state.beginnings.get(command.payload)
     if begins is None:
@@ -423,7 +422,7 @@ def cancel_deleted(state: State, command: CancelDeleted) -> Result:
 def _stale_plan(
     state: State, job: Job, command: UpdateJob | PauseJob | ResumeJob
 ) -> Rejected | None:
-    """Refuses a plan that was made for another state of the job than the present one."""
+    """Rejects a plan if the job has changed since it was made."""
     if state.wide_active and bulk.holding(state, job) is not None:
         return Rejected(
             Reason.STALE_PLAN, f"job {job.name} is waiting for a wide change", checks.etag(job)
@@ -435,7 +434,7 @@ def _stale_plan(
 
 
 def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
-    """The next version of a job, from the plan's mark on; what came before stays the last one's."""
+    """Starts a new version of a job at the plan's mark. Earlier times belong to the old one."""
     job = replace(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
     end_version(state, job)
     job = replace(

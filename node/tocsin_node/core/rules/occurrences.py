@@ -1,8 +1,7 @@
-"""What becomes of each nominal time of a job: a run, covered by another one, skipped or missed.
+"""Records each nominal time of a job as run, coalesced, skipped or missed.
 
-Owns how a decision of the leader is carried out: it says which times are due, and this what the
-overlap policy, `max_runs` and the start deadline make of them in the very entry that counts. Each
-time is written to the job's ledger once.
+The leader decides which times are due. These rules then apply the overlap policy, `max_runs` and
+the start deadline to the state of that entry. Each time is written to the job's ledger once.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ from tocsin_node.core.store.runs import enter_pending, in_creation_order, put_ru
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
-# Looking up a member of an enumeration costs more than what is done with it.
+# Globals are faster than enum attributes.
 _ALLOW, _RUN = Overlap.ALLOW, Outcome.RUN
 _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
-USED_UP = "max_runs"  # why the ledger says SKIPPED of what came after the last run
+USED_UP = "max_runs"  # the ledger's reason for times after the last allowed run
 REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
 QUEUE_ALL_MAX = 100  # runs of one job that wait under `queue_all`; the last one covers the rest
 
@@ -67,7 +66,7 @@ def fire(state: State, command: Fire) -> Result:
 def fire_all(state: State, group: Fires) -> list[Result]:
     """Applies the same decisions and plan to jobs of any definition, in order."""
     plan, now_ms, jobs = group.plan, state.time_ms, state.jobs
-    # What is only skipped has no due time, and must not be decided ahead of it either.
+    # Skipped times have no due time, but must not be decided early either.
     early = plan.mark_time_ms > now_ms
     prepared: list[_Prepared] = []
     for decision in group.decisions:
@@ -129,12 +128,12 @@ def settle_job(state: State, command: SettleJob) -> Result:
 
 
 def decide_all(state: State, job: Job, decisions: tuple[Decision, ...]) -> Job:
-    """Decides in order; the job with what that used of `max_runs`, still without a new plan."""
+    """Applies decisions, and returns the job with its new `run_count` but its old plan."""
     return replace(job, run_count=decide_each(state, job, decisions))
 
 
 def decide_each(state: State, job: Job, decisions: tuple[Decision, ...]) -> int:
-    """Decides in order; how many occurrences of the job ran or were covered by then."""
+    """Applies decisions, and returns the job's new `run_count`."""
     run_count = job.run_count
     for decision in decisions:
         run_count += _decide(state, job, _prepare(state, decision), run_count)
@@ -154,7 +153,7 @@ def _prepare(state: State, decision: Decision) -> _Prepared:
 
 
 def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
-    """Writes what becomes of each nominal time of the decision, and makes its run, if any.
+    """Records the outcome of each nominal time in a decision, and creates its run, if any.
 
     Args:
         run_count: the occurrences that count toward `max_runs` so far.
@@ -196,8 +195,8 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         run = Run(name, job.name, job.uid, job.version, origin, stage, spec)
         if prepared.behind:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
-        # A run that its start deadline may still end is named, so that its range stays apart and
-        # can become SKIPPED. When it has started or is cancelled, it gives the name up.
+        # The ledger names a run that may still miss its start deadline, so that its range is not
+        # merged and can become SKIPPED. The name is removed when the run starts or is cancelled.
         if spec.start_deadline_ms is None:
             record_run(state, job, own, occurrence_ms, prepared.ledgers)
         else:
@@ -290,7 +289,7 @@ def _place(state: State, name: str) -> tuple[int, str]:
 
 
 def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, RunProgress]:
-    """What runs begin with that an entry makes by a decision: the same objects for all of them."""
+    """The origin and progress of a new run, shared by the entry's runs with an equal decision."""
     known = state.beginnings.get(decision)
     if known is None:
         alone = not (decision.behind_count or decision.stretches)
@@ -366,7 +365,7 @@ def _record(
 
 
 def planned(job: Job, plan: Plan, *, run_count: int) -> Job:
-    """The job with a plan. Once `max_runs` is used up no further time comes, and the mark rests."""
+    """The job with a new plan. Once `max_runs` is used up, it has no next time."""
     finished = 0 < job.template.max_runs <= run_count
     mark_ms = plan.mark_time_ms
     return replace(

@@ -1,4 +1,4 @@
-"""When the next attempt may begin. Refuses chance: the jitter is a function of the run's name."""
+"""Retry backoff. The jitter is a hash of the run's name, so it is deterministic."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import hashlib
 
 from tocsin_node.core.model import RetryPolicy
 
-_JITTER_PERMILLE = 100  # +-10 %, so that what failed together does not come back together
+_JITTER_PERMILLE = 100  # +-10 %, so that runs which failed together do not retry together
 
 
 def backoff_ms(policy: RetryPolicy, *, attempt: int, run: str) -> int:

@@ -1,7 +1,7 @@
-"""How far a wide request has come: what is kept of it with its request id.
+"""The progress of a request that cancels or retries runs by filter.
 
-A request that changes more runs than one entry should is done in slices. Its count is all that has
-to survive a leader; which runs are left follows from the state, see `runs.concerns`.
+Such a request is applied in slices. Only its counts are stored, with its request id; the state
+shows which runs are left (see `runs.concerns`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _OPEN, _DONE = "sweeping", "swept"
 
 @dataclass(frozen=True, slots=True)
 class Sweep:
-    """So far: how many runs matched, how many of these were changed, whether that is all."""
+    """How many runs have matched and been changed so far, and whether the request is finished."""
 
     matched_count: int = 0
     changed_count: int = 0
@@ -22,7 +22,7 @@ class Sweep:
 
     @classmethod
     def read(cls, text: str) -> Self:
-        """What `words` wrote; of anything else, a request that has not begun."""
+        """Parses the output of `words`. Any other text means that the request has not begun."""
         word, *counts = text.split(" ")
         if word not in (_OPEN, _DONE) or len(counts) != 2 or not all(map(str.isdecimal, counts)):
             return cls()

@@ -1,12 +1,11 @@
-"""Whose rules time zones have: those of the release that the cluster plans with.
+"""Stores the time zone rules that the cluster plans with, and begins tzdata updates.
 
-Owns which rules are kept, which of them a zone has now, and the beginning of a change of the
-release. A definition names for each of its schedules the release that brought its zone's rules, so
-whoever leads plans by the same rules, whatever is installed there, and an audit recomputes each
-version by those of its time. Refuses to know what rules mean: they are bytes here.
+Each schedule names the tzdata release of its zone's rules. Every leader therefore plans with the
+same rules, whatever its host has installed, and an audit can use those of the past. The rules are
+opaque bytes here.
 
-Rules are kept of zones that something was planned in, and anew only where they differ: two or three
-kilobytes each. Of a zone the newest `RULES_MAX` are kept; audits go back no further than those.
+Only zones in use are stored, at two or three kilobytes each, and again only when their rules
+change. The newest `RULES_MAX` versions of a zone are kept, which limits how far back audits go.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ from tocsin_node.core.rules import bulk
 from tocsin_node.core.store.history import put_calendar
 from tocsin_node.core.store.state import State
 
-ZONES_MAX = 1_000  # the database has some 600
+ZONES_MAX = 1_000  # tzdata has about 600
 RULES_MAX = 4  # of one zone
 RULES_BYTES_MAX = 64 * 1024  # of one zone in one release
-FIXED = ("UTC", "Etc/UTC")  # whose rules do not change
+FIXED = ("UTC", "Etc/UTC")  # zones whose rules never change
 
 
 def zone_of(schedule: Schedule) -> str | None:
-    """The zone by whose rules a schedule is planned; None: no rules make a difference."""
+    """The zone whose rules affect a schedule; None if it depends on no rules."""
     if schedule.kind is not ScheduleKind.CRON or schedule.time_zone in FIXED:
         return None
     return schedule.time_zone
@@ -47,7 +46,7 @@ def zone_of_calendar(spec: CalendarSpec) -> str | None:
 
 
 def with_rules(state: State, schedule: Schedule) -> Schedule:
-    """A schedule as a new plan is made for it."""
+    """The schedule with its zone's current rules, for a new plan."""
     key = zone_of(schedule)
     return schedule if key is None else replace(schedule, rules=state.zones.get(key, ""))
 
@@ -60,13 +59,13 @@ def bare(schedule: Schedule) -> Schedule:
 
 
 def rules_before(state: State, key: str, release: str) -> str:
-    """The release whose rules a zone had last, before those of another one; "" if none is kept."""
+    """The newest stored release of a zone's rules other than `release`; "" if there is none."""
     kept = [named[1] for named in state.zone_rules if named[0] == key and named[1] != release]
     return kept[-1] if kept else ""
 
 
 def refusal(state: State, spec: JobSpec) -> Rejected | None:
-    """Why a definition that was planned on the leader cannot count; None when it can."""
+    """Rejects a definition whose zone rules changed after it was planned."""
     for schedule in spec.schedules if state.zones else ():
         key = zone_of(schedule)
         if key is not None and state.zones.get(key, "") != schedule.rules:
@@ -77,7 +76,7 @@ def refusal(state: State, spec: JobSpec) -> Rejected | None:
 
 
 def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
-    """The same of a calendar; while rules change, calendars do not."""
+    """Like `refusal` for a calendar. Calendars cannot change during a tzdata update."""
     busy = next((one for one in state.wide_active.values() if one.kind is WideKind.TZDATA), None)
     if busy is not None:
         return _busy(busy.id, busy.done, busy.total)
@@ -90,7 +89,7 @@ def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
 
 
 def set_zones(state: State, command: SetZones) -> Result:
-    """Keeps rules. A zone without any has them from now on; others when a change begins."""
+    """Stores zone rules. A new zone uses them at once, and others when an update begins."""
     for rules in command.rules:
         named = rules.key, rules.release
         if named in state.zone_rules or len(rules.data) > RULES_BYTES_MAX:
@@ -107,7 +106,7 @@ def set_zones(state: State, command: SetZones) -> Result:
 
 
 def begin_tzdata(state: State, command: BeginTzdata) -> Result:
-    """The answer is the wide change."""
+    """Begins a tzdata update, and returns its bulk operation."""
     release = command.release
     if state.tzdata == release:
         return Applied(bulk.latest(state, WideKind.TZDATA, release), repeated=True)
@@ -117,7 +116,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     if (busy := next(replanning, None)) is not None:
         return _busy(busy.id, busy.done, busy.total)
     if state.index in state.wide:
-        # Its id would be that of another change that began in this very entry.
+        # The log index is the id, and another bulk operation already has it.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     if any((key, release) not in state.zone_rules for key in command.zones):
         return Rejected(Reason.STALE_PLAN, f"some rules of tzdata {release} are not stored yet")
@@ -128,7 +127,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     changed = dict.fromkeys(command.zones)
     for calendar in list(state.calendars.values()) if changed else ():
         if calendar.spec.time_zone in changed:
-            # A version of its own, which the jobs that name it get as they get the new rules.
+            # A new version, which its jobs receive together with the new rules.
             spec = replace(calendar.spec, rules=release)
             put_calendar(state, replace(calendar, version=state.index, spec=spec))
     total = command.total if changed else 0
@@ -136,7 +135,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
 
 
 def waits_for_rules(state: State, job: Job, *, zones: Container[str], release: str) -> bool:
-    """Whether a job is still planned by other rules than a release's in one of its zones.
+    """Whether a job still uses older rules for a zone that a release changes.
 
     Args:
         zones: those whose rules the release changes.
@@ -154,7 +153,7 @@ def waits_for_rules(state: State, job: Job, *, zones: Container[str], release: s
 
 
 def _forget(state: State, key: str) -> None:
-    """Drops the oldest of too many rules of a zone; never those that it has now."""
+    """Drops a zone's oldest rules beyond `RULES_MAX`, but never its current ones."""
     kept = [named for named in state.zone_rules if named[0] == key]
     for named in kept[: max(0, len(kept) - RULES_MAX)]:
         if named[1] != state.zones[key]:

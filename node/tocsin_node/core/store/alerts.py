@@ -67,7 +67,7 @@ class Alerts:
         return self._heap[0][0] if self._heap else None
 
     def late_jobs(self, now_ms: int, limit: int) -> list[Job]:
-        """At most `limit` jobs that have not succeeded in time, and of which no alert says so."""
+        """At most `limit` jobs whose success deadline has passed, and that have no alert yet."""
         found: list[Job] = []
         while self._heap and self._heap[0][0] <= now_ms and len(found) < limit:
             queued_ms, name = heapq.heappop(self._heap)
@@ -92,7 +92,7 @@ class Alerts:
             self.raised_by_namespace[namespace_of(name)] -= 1
 
     def index(self, job: Job) -> None:
-        """A switch that is set back keeps its place, and moves when that comes up."""
+        """Indexes a job's alert. A postponed deadline moves in the heap when its old time comes."""
         if job.watch is None or job.watch.alert_time_ms is None or job.deleted:
             self.clear(job.name)
         elif job.name not in self.raised:

@@ -1,9 +1,9 @@
-"""Which jobs are due when: names in buckets of a second, for the leader's ticker.
+"""Indexes job names by the second in which they are due, for the leader's ticker.
 
-An index over the jobs, never replicated; leader/firing_order.py decides their order. A name stays
-where it was put when its job moves on, and is passed over when it comes up: so a fire costs one
-append, and a bucket of a million names eight bytes for each. A bucket goes with the last name that
-leaves it before its time, which may be years away.
+The index is not replicated; leader/firing_order.py decides the order of firing. When a job's due
+time changes, its name stays in the old bucket as a stale entry and is skipped later. A fire thus
+costs one append, and a name eight bytes. A bucket is removed as soon as all its names are stale,
+because its second may be years away.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from operator import attrgetter
 
 from tocsin_node.core.model import SECOND_MS, Job
 
-STALE_MIN = 64  # names that have left, below which a bucket is not gone through
-HEAD_STEP = 64  # names at the head of a bucket that are looked at together, at most
-WALK_STEP = 500  # names that `jobs` looks at together
+STALE_MIN = 64  # stale names that a bucket may hold without being compacted
+HEAD_STEP = 64  # most names that one step checks at the head of a bucket
+WALK_STEP = 500  # names that `jobs` checks in one step
 SECONDS_PROBED = 64  # a longer span is searched in the heap
 
 _due_time_ms_of = attrgetter("due_time_ms")
 
 
 class Due:
-    """Names of jobs by the second in which they are due.
+    """Job names by the second in which they are due.
 
     Args:
-        jobs: the jobs themselves, by name; read to tell which names are still where they belong.
-        on_names: told of each list of names when it is made; it may grow to a million.
+        jobs: the state's jobs, to check whether a name is stale.
+        on_names: called with each new list of names, which may grow to a million.
     """
 
     __slots__ = ("_buckets", "_heads", "_jobs", "_on_names", "_seconds", "_stale")
@@ -38,12 +38,10 @@ class Due:
     ) -> None:
         self._jobs = jobs
         self._on_names = on_names
-        self._buckets: dict[int, str | list[str]] = {}  # one name alone without a list
-        self._heads: dict[int, int] = {}  # names before it have left for good
-        self._stale: dict[int, int] = {}  # names that left a bucket otherwise, about
-        self._seconds: list[
-            int
-        ] = []  # heap of the keys of _buckets, of some twice, and of gone ones
+        self._buckets: dict[int, str | list[str]] = {}  # a single name needs no list
+        self._heads: dict[int, int] = {}  # names before this position are stale
+        self._stale: dict[int, int] = {}  # approximate count of other stale names
+        self._seconds: list[int] = []  # heap of bucket keys; may repeat or be stale
 
     def __bool__(self) -> bool:
         """Whether a job may be due at any time."""
@@ -65,9 +63,9 @@ class Due:
             self._keep(second, [bucket, job.name])
 
     def add_all(self, jobs: list[Job]) -> None:
-        """As `add` for each, in order."""
+        """Like `add` for each job, in order."""
         buckets = self._buckets
-        before: int | None = None  # neighbours are often due at one instant
+        before: int | None = None  # consecutive jobs often share a due time
         bucket: str | list[str] | None = None
         for job in jobs:
             due_ms = job.due_time_ms
@@ -82,7 +80,7 @@ class Due:
                 before = None
 
     def leave(self, job: Job) -> None:
-        """Notes that a job may be due otherwise from now on, before it is.
+        """Marks a job's entry as stale. Call it before the job's due time changes.
 
         Not needed after a fire: `pass_over` skips those names.
         """
@@ -95,13 +93,13 @@ class Due:
         if not isinstance(bucket, list):
             return
         head, stale = self._heads.get(second, 0), self._stale.get(second, 0)
-        if bucket[head] == job.name:  # as nearly always when jobs fire one by one
+        if bucket[head] == job.name:  # usual when jobs fire one by one
             head = self._heads[second] = head + 1
         else:
             stale = self._stale[second] = stale + 1
         count = len(bucket) - head
         if stale >= count or (stale >= STALE_MIN and 2 * stale > count):
-            # Once each, and in the order they came; `job` is still as it was.
+            # Compact, keeping the order. `self._jobs` still has the job's old due time.
             kept = dict.fromkeys(
                 name
                 for name in bucket[self._heads.pop(second, 0) :]
@@ -138,14 +136,14 @@ class Due:
         return list(found.values())
 
     def walk(self, now_ms: int, step: int, *, from_ms: int = 0) -> Iterator[list[Job]]:
-        """The jobs that are due at an instant, by second, in parts.
+        """Yields the jobs that are due at an instant, in order of their second, in parts.
 
-        Jobs may change between two parts: one that changes may be passed over, and is only found
-        by the next walk; one that no longer is due is not found. A job may be found twice.
+        Jobs may change between parts. A changed job may be missed until the next walk, or be
+        yielded twice. One that is no longer due is not yielded.
 
         Args:
-            step: how many names one part looks at; it may hold fewer jobs.
-            from_ms: the start of the first second to look at.
+            step: how many names one part checks; it may hold fewer jobs.
+            from_ms: the start of the first second to check.
         """
         for second in self._seconds_between(from_ms // SECOND_MS, now_ms // SECOND_MS):
             bucket = self._buckets.get(second, ())
@@ -169,7 +167,7 @@ class Due:
         return sorted(second for second in found if second >= first)
 
     def _has_any(self, second: int) -> bool:
-        """Whether the second has a job, once the names at its head that have left are gone."""
+        """Whether a job is due in this second. It skips the stale names at the bucket's head."""
         bucket = self._buckets.get(second)
         if bucket is None:
             return False
@@ -178,9 +176,9 @@ class Due:
         return self._move_head(second, bucket, len(bucket)) < len(bucket)
 
     def pass_over(self, count: int) -> None:
-        """Drops about `count` names that have left the first buckets, and buckets that are empty.
+        """Skips about `count` stale names in the earliest buckets, and drops empty buckets.
 
-        Called after jobs have changed, with a larger count, so that no single step is long.
+        Call it after jobs change, with more than their number, so that stale names never pile up.
         """
         while self._seconds and count > 0:
             second = self._seconds[0]
@@ -197,7 +195,7 @@ class Due:
             count -= 1
 
     def _move_head(self, second: int, bucket: list[str], end: int) -> int:
-        """Moves the head of a bucket to the first name that is where it belongs, or to `end`."""
+        """Moves a bucket's head to its first name that is not stale, or to `end`."""
         before = self._heads.get(second, 0)
         head = self._first_due(bucket, before, end, second)
         if head != before:
@@ -205,10 +203,10 @@ class Due:
         return head
 
     def _first_due(self, bucket: list[str], head: int, end: int, second: int) -> int:
-        step = 1  # names that are looked at together: ever more, until one of them is due
+        step = 1  # doubles while all the checked names are stale
         while head < end:
             names = bucket[head : min(head + step, end)]
-            # Jobs that fired together have mostly gone on to few instants.
+            # Jobs that fired together usually have few distinct next times.
             times = set(map(_due_time_ms_of, filter(None, map(self._jobs.get, names))))
             if all(at_ms is None or at_ms // SECOND_MS != second for at_ms in times):
                 head += len(names)
@@ -227,7 +225,7 @@ class Due:
         self._stale.pop(second, None)
 
     def _forget(self, second: int) -> None:
-        """Drops a bucket whose second stays in the heap, until more than half of that is void."""
+        """Drops a bucket. The heap is rebuilt once more than half of it is stale."""
         self._drop(second)
         if len(self._seconds) > 2 * len(self._buckets) + STALE_MIN:
             self._seconds = list(self._buckets)

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from tocsin_node.core.model import Run
 
-RECENT_MAX = 100_000  # changes of runs that are kept by log index, about
+RECENT_MAX = 100_000  # approximate number of changes that are kept
 
 
 class ChangeFeed:
@@ -46,8 +46,8 @@ class ChangeFeed:
     def changed_after(self, revision: int, most: int) -> list[str] | None:
         """Names of runs whose last change came after a log index, oldest change first.
 
-        At least `most` if there are as many, and all of the last one's log index; None if the
-        changes from there on are not known any more.
+        It stops after the entry that reaches `most` names. None if those changes are no longer
+        kept.
         """
         if revision < self._floor:
             return None

@@ -8,7 +8,7 @@ from tocsin_node.core.model import Fence, namespace_of
 from tocsin_node.core.shares import Holdings
 
 FENCES_DROPPED_MAX = 500  # per entry
-FENCE_ENDS_SPARE = 1_000  # ends that were put off, before they are swept out
+FENCE_ENDS_SPARE = 1_000  # outdated heap entries that are tolerated
 
 
 class Fences(dict[str, Fence]):
@@ -41,10 +41,9 @@ class Fences(dict[str, Fence]):
         self.held.add(namespace_of(self.pop(resource).run), -1)
 
     def drop_expired(self, now_ms: int) -> None:
-        """Drops fences whose time is over, those that ended first, as many as an entry may.
+        """Drops expired fences, oldest first, up to the limit per entry.
 
-        An end that was put off counts for nothing: which ones are in the heap depends on when the
-        node loaded a snapshot, and what is dropped must not.
+        Outdated heap entries do not count toward the limit, because a restored replica has none.
         """
         ends = self._ends
         while ends and ends[0][0] <= now_ms and self._drops_left > 0:

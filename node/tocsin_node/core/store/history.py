@@ -35,11 +35,11 @@ def record_range(
     run: str = "",
     reason: str = "",
 ) -> None:
-    """Writes into a job's ledger, and forgets there what the audit window has left behind."""
+    """Appends to a job's ledger, and drops the ranges that are older than its window."""
     ledger = _own_ledger(state, job)
     ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
     if not ledger.older:
-        return  # what the entry decides itself is kept
+        return  # the newest range is always kept
     dropped = ledger.forget(state.time_ms - state.limits.ledger_window_ms, state.index)
     for gone in dropped:
         leave_version(state, job, gone.version)
@@ -71,13 +71,13 @@ def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: Ledge
 def rewrite_ranges(
     state: State, job: str, run: str, from_ms: int, to_ms: int, *, change: Callable[[Range], Range]
 ) -> None:
-    """Changes what a job's ledger says within an interval of the occurrences of one run."""
+    """Changes the ledger ranges that name a run, within an interval."""
     for gone in _own_ledger(state, state.jobs[job]).rewrite(run, from_ms, to_ms, change):
         leave_version(state, state.jobs[job], gone.version)
 
 
 def divide_range(state: State, job: str, old: Range, parts: list[Range]) -> None:
-    """Puts parts in place of a range of a job's ledger; all are of its version."""
+    """Replaces a ledger range with parts that have the same version."""
     if (past := state.versions.get((job, old.version))) is not None:
         past.uses += len(parts)
     for gone in (old, *_own_ledger(state, state.jobs[job]).divide(old, parts)):
@@ -85,7 +85,7 @@ def divide_range(state: State, job: str, old: Range, parts: list[Range]) -> None
 
 
 def _own_ledger(state: State, job: Job) -> Ledger:
-    """A job's ledger to write into: a capture that may still be read from keeps the old one."""
+    """A job's ledger, copied first if other jobs or a snapshot may share it."""
     own = state.index_of(job)
     if own.ledger is None:
         own.ledger = Ledger(job.anchor_time_ms, (), state.captures)
@@ -95,7 +95,7 @@ def _own_ledger(state: State, job: Job) -> Ledger:
 
 
 def end_version(state: State, job: Job) -> None:
-    """Notes which nominal times a job's present version decided, before the next one begins."""
+    """Records which nominal times a job's current version decided. Call it before an edit."""
     span = Span(job.version, job.version_mark_time_ms, job.mark_time_ms)
     ledger = _own_ledger(state, job)
     ledger.spans = (*ledger.spans, span)
@@ -108,7 +108,7 @@ def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:
 
 
 def keep_version(state: State, job: Job) -> None:
-    """A version that is over lives as long as a run or the ledger refers to it."""
+    """Keeps a replaced version if a run or the ledger refers to it."""
     uses = 0
     if (own := state.run_indexes.get(job.name)) is not None:
         count = len(own.runs) + (len(own.children.runs) if own.children else 0)
@@ -123,7 +123,7 @@ def keep_version(state: State, job: Job) -> None:
 
 
 def leave_version(state: State, job: Job, version: int) -> None:
-    """One use of a version is over. The present one is the job's, however many it has."""
+    """Removes one reference to a version. The current version is not reference-counted."""
     if version == job.version:
         return
     past = state.versions[job.name, version]
@@ -154,7 +154,7 @@ def drop_calendar(state: State, name: str) -> None:
 
 
 def use_calendars(state: State, spec: JobSpec, step: int) -> None:
-    """A calendar's version lives as long as it is the present one or a version names it."""
+    """Adds or removes a definition's references to calendar versions."""
     for key in zip(spec.exclusions, spec.calendars, strict=True):
         use_calendar(state, key, step)
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import Plan, decode_definition
 from tocsin_node.core.model import JobSpec
 
-SHARED_MAX = 10_000  # definitions, and instants, of which every job has the same object
+SHARED_MAX = 10_000  # entries per cache
 
 _Labels = tuple[tuple[str, str], ...]
 
@@ -28,10 +28,10 @@ class Interner:
         self._parts: dict[Any, Any] = {}  # field values of definitions
         self._labels: dict[tuple[str, str], tuple[str, str]] = {}
         self._label_sets: dict[_Labels, _Labels] = {}
-        self.times: dict[int, int] = {}  # snapshot.py fills it in bulk
+        self.times: dict[int, int] = {}  # the snapshot loader fills it in bulk
 
     def template(self, spec: JobSpec) -> JobSpec:
-        """A definition without its payload: one object for all that are alike, and seen lately."""
+        """A definition without its payload, shared with recently seen equal ones."""
         if spec.payload:
             spec = replace(spec, payload=b"")
         known = self._templates.get(spec)
@@ -63,7 +63,7 @@ class Interner:
         )
 
     def decoded(self, data: bytes) -> JobSpec:
-        """A definition without its payload, as `CreateJobs` holds it; shared as well."""
+        """Decodes a definition from `CreateJobs`, and shares it as `template` does."""
         known = self._decoded.get(data)
         if known is None:
             if len(self._decoded) >= SHARED_MAX:
@@ -72,7 +72,7 @@ class Interner:
         return known
 
     def time(self, at_ms: int | None) -> int | None:
-        """An instant, which is that of other plans as far as possible."""
+        """The same instant, as a shared object."""
         if at_ms is None:
             return None
         if len(self.times) >= SHARED_MAX:
@@ -80,7 +80,7 @@ class Interner:
         return self.times.setdefault(at_ms, at_ms)
 
     def plan(self, plan: Plan) -> Plan:
-        """A plan of the same instants, which are those of other plans as far as possible."""
+        """An equal plan whose instants are shared objects."""
         times = self.times
         if len(times) >= SHARED_MAX:
             times.clear()

@@ -120,7 +120,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
         for watched in _watched_by(job):
             state.subscriptions.setdefault(watched, {})[job.name] = None
     if state.failing and not state.subscriptions:
-        state.failing.clear()  # nobody keeps it from now on
+        state.failing.clear()  # it is not maintained without subscriptions
         state.reported.clear()
     if state.alarms and ALARM_WATCHERS not in state.subscriptions:
         state.alarms.clear()
@@ -149,7 +149,7 @@ def _watched_by(job: Job) -> tuple[str, ...]:
 
 
 def _discard(index: dict[_K, OrderedSet], key: _K, name: str) -> None:
-    """Takes a name out of an index of ordered sets, and the set with it once it is empty."""
+    """Removes a name from an index of ordered sets, and the set if it becomes empty."""
     names = index.get(key)
     if names is not None:
         names.pop(name, None)

@@ -14,7 +14,7 @@ from tocsin_node.core.store.state import State
 
 
 def index_key(state: State, job: Job) -> None:
-    """A key's limit is what definitions say that name it, and held runs whose job has moved."""
+    """Adds the key limits of a job's definition and of its stray runs."""
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, +1)

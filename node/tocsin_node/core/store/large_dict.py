@@ -1,9 +1,9 @@
-"""Dicts that hold very many names, and grow in short steps.
+"""Makes very large dicts resize faster.
 
-CPython keeps the hashes of a dict with nothing but strings in the strings, so a dict that grows has
-to visit each of its names, wherever they lie: 50 to 100 ms for 100,000 of them, several times that
-for a million, and the event loop stands still meanwhile. Once a dict has held any other key, it
-keeps the hashes itself. Then the same takes a quarter of the time, for 8 bytes a name more.
+CPython stores no hashes in a dict whose keys are all strings, so a resize reads every string. That
+blocks the event loop for 50 to 100 ms at 100,000 keys, and several times longer at a million. A
+dict that has ever held another kind of key stores its hashes. It resizes in a quarter of the time,
+and needs 8 more bytes per key.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _Table = TypeVar("_Table", bound=dict[Any, Any])
 
 
 def keep_hashes(table: _Table) -> _Table:
-    """The dict, still empty, so that it grows in short steps until it is cleared."""
+    """Makes an empty dict store its hashes until it is cleared, and returns it."""
     table[None] = None
     del table[None]
     return table

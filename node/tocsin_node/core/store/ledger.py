@@ -1,8 +1,8 @@
-"""What became of each nominal time of one job, as merged ranges, oldest first.
+"""The outcome of each nominal time of one job, as ranges, oldest first.
 
-Owns merging, and what is forgotten. Most jobs have one range for ever, since neighbours that were
-decided alike are one: it is kept in the ledger itself, and only those before it are records. At
-most `RANGES_MAX` are kept; the floor says from when on the ledger is whole.
+Consecutive times with the same outcome share a range. Most jobs only ever have one, so the newest
+range is stored in the ledger's own fields. At most `RANGES_MAX` are kept, and the ledger is
+complete for the times after its floor.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ import msgspec
 
 from tocsin_node.core.model import Outcome, Range, Span
 
-RANGES_MAX = 1_000  # of one job, of the order of 300 bytes each
-SHARED = -1  # the epoch of a ledger that several jobs may have: it is left as it is
+RANGES_MAX = 1_000  # per job; about 300 bytes each
+SHARED = -1  # the epoch of a ledger that jobs may share; copy it before writing
 SPANS_MAX = 100  # past versions of one job whose nominal times can still be recomputed
 
 
@@ -24,11 +24,11 @@ _NOTHING: What = (Outcome.RUN, "", "", 0)
 
 
 class Ledger(msgspec.Struct, gc=False, eq=False):
-    """The newest range is in the fields of that name; `count` 0: there is none."""
+    """The fields from `from_ms` on hold the newest range. A `count` of 0 means there is none."""
 
-    floor_ms: int  # it knows every nominal time after this one
-    spans: tuple[Span, ...] = ()  # of past versions, oldest first, each going on where one ended
-    epoch: int = 0  # captures taken before it was made; they may hold an older one for good
+    floor_ms: int  # every nominal time after this one is recorded
+    spans: tuple[Span, ...] = ()  # of past versions, oldest first and contiguous
+    epoch: int = 0  # `State.captures` at its creation; a later snapshot forces a copy
     older: tuple[Range, ...] | list[Range] = ()  # all but the newest
     from_ms: int = 0
     to_ms: int = 0
@@ -41,7 +41,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
 
     @property
     def ranges(self) -> tuple[Range, ...]:
-        """All of them, oldest first."""
+        """All ranges, oldest first."""
         return (*self.older, self._newest()) if self.count else ()
 
     def range_at(self, time_ms: int) -> Range | None:
@@ -58,12 +58,12 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return [each.version for each in self.ranges] + [each.version for each in self.spans]
 
     def copy(self, epoch: int) -> Ledger:
-        """One to write into, while this one stays as it is."""
+        """A writable copy."""
         older = list(self.older) if self.older else ()
         return msgspec.structs.replace(self, epoch=epoch, older=older)
 
     def fill(self, ranges: Iterable[Range]) -> None:
-        """Puts ranges in place of those that it has."""
+        """Replaces all ranges."""
         kept = list(ranges)
         newest = kept.pop() if kept else Range(0, 0, 0, *_NOTHING, 0)
         self.older = kept or ()
@@ -78,7 +78,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return not self.count or (self.outcome, self.run, self.reason, self.version) == what
 
     def add(self, from_ms: int, to_ms: int, count: int, index: int, what: What) -> None:
-        """Adds a range behind all others; it becomes one with the newest if that is alike."""
+        """Appends a range, or extends the newest one if it has the same outcome."""
         if self.count and (self.outcome, self.run, self.reason, self.version) == what:
             self.to_ms = to_ms
             self.count += count
@@ -95,10 +95,10 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
     def rewrite(
         self, run: str, from_ms: int, to_ms: int, change: Callable[[Range], Range]
     ) -> list[Range]:
-        """Changes the ranges of one run within an interval, and merges what is alike then.
+        """Changes the ranges of one run within an interval, and merges equal neighbours.
 
         Returns:
-            The ranges that were merged into others, and that are gone now.
+            The ranges that were merged into others.
         """
         ranges = list(self.ranges)
         gone: list[Range] = []
@@ -113,10 +113,10 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return gone
 
     def divide(self, old: Range, parts: Sequence[Range]) -> list[Range]:
-        """Puts parts in place of a range that it has, and merges what is alike then.
+        """Replaces a range with its parts, and merges equal neighbours.
 
         Returns:
-            The ranges that were merged into others, and that are gone now.
+            The ranges that were merged into others.
         """
         ranges = list(self.ranges)
         at = ranges.index(old)
@@ -129,16 +129,12 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return gone
 
     def forget(self, before_ms: int, index: int) -> list[Range]:
-        """Drops ranges that ended before an instant, and the oldest of too many.
+        """Drops the ranges that ended before an instant or exceed the limit, and returns them.
 
-        The floor is then at the end of the last one of them.
+        The floor moves to the end of the last one. The newest range is always kept.
 
         Args:
-            index: of the entry that is being applied; what it decides itself is kept, however old,
-                and with it the newest range.
-
-        Returns:
-            What it dropped.
+            index: the current entry. Its own ranges are not dropped for their age.
         """
         first = max(0, len(self.older) + 1 - RANGES_MAX)
         while first < len(self.older) and (
@@ -153,7 +149,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return dropped
 
     def forget_spans(self) -> tuple[Span, ...]:
-        """Drops the spans below the floor, and the oldest of too many; returns what it dropped."""
+        """Drops the spans that are below the floor or exceed the limit, and returns them."""
         first = max(0, len(self.spans) - SPANS_MAX)
         while first < len(self.spans) and self.spans[first].until_ms <= self.floor_ms:
             first += 1

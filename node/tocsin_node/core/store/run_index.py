@@ -1,7 +1,7 @@
-"""What is known of one job's runs, and in which order runs have ended.
+"""Indexes the runs of each job, and finished runs in order of their end.
 
-Owns the indexes that the state keeps by job. They follow from the runs and are never replicated.
-Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
+The indexes are derived from the runs and are not replicated. Dicts with None values serve as
+ordered sets, because a set's order differs between processes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ OrderedSet = dict[str, None]
 # An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
 Names = dict[str, None] | tuple[str, ...]
 
-FINISHED_SHIFT = 3  # runs that ended within so many log indexes (a power of two) share a dict
+FINISHED_SHIFT = 3  # runs that ended within 2**3 log indexes share a bucket
 
 
 class RunIndex(msgspec.Struct, gc=False, eq=False):
@@ -34,7 +34,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
     watched: bool  # `Job.is_watched`
-    ledger: Ledger | None = None  # replicated, unlike the rest; here it needs no table of its own
+    ledger: Ledger | None = None  # replicated, unlike the rest; stored here to save a table
     runs: Names = ()  # all, in order of creation
     # The order of `pending`, `scheduled` and `active` differs after a restore, so rules must sort.
     pending: Names = ()
@@ -76,7 +76,7 @@ def without(names: Names, name: str) -> Names:
 
 
 class Finished:
-    """The runs that have ended, in order of their end, kept by the log index of it."""
+    """The finished runs, in order of the log index that ended them."""
 
     __slots__ = ("_buckets", "_count", "_newest", "_newest_index")
 
@@ -97,7 +97,7 @@ class Finished:
         self._count += 1
 
     def drop(self, name: str, end_index: int) -> None:
-        """Raises KeyError for a run that is not among them."""
+        """Raises KeyError for an unknown run."""
         key = end_index >> FINISHED_SHIFT
         bucket = self._buckets[key]
         del bucket[name]
@@ -114,7 +114,7 @@ class Finished:
             bucket.update(in_order)
 
     def oldest(self, most: int) -> list[str]:
-        """The first ones, some of them but at most so many, in order; of all there are if any."""
+        """Up to `most` of the oldest runs, in order. Empty only if there are no runs."""
         buckets = self._buckets
         return list(islice(buckets[buckets.first()], most)) if buckets else []
 
@@ -127,6 +127,6 @@ class Finished:
         return None if key is None else (list(self._buckets[key]), (key + 1) << FINISHED_SHIFT)
 
     def pieces(self) -> Iterator[list[str]]:
-        """All of them, in order."""
+        """Yields all runs in order, one bucket at a time."""
         for bucket in self._buckets.in_order():
             yield list(bucket)

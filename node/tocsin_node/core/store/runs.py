@@ -62,9 +62,9 @@ def retire_run(state: State, name: str) -> None:
 
 
 def retain(state: State, own: RunIndex) -> None:
-    """Drops finished runs of a job beyond their number; failed ones go last.
+    """Evicts a job's finished runs beyond its limit, failed ones last.
 
-    What the entry may not drop any more goes when the job's next run ends.
+    If the entry's budget runs out, the rest are evicted when the job's next run ends.
     """
     most = state.jobs[own.name].template.keep_runs or state.limits.runs_per_job
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:

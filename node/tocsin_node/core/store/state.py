@@ -62,9 +62,8 @@ from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
-TERMS_MAX = 1_000  # terms whose first entry is known
-# What one entry drops beyond as many as it adds, so that none takes long: further ones follow with
-# later entries.
+TERMS_MAX = 1_000  # terms that are recorded
+# Runs that one entry may evict, beyond as many as it ends. Later entries evict the rest.
 RUNS_DROPPED_MAX = 500
 
 _D = TypeVar("_D")
@@ -102,14 +101,13 @@ class _ByJob:
 
 
 class State:
-    """Everything that the log has led to, up to and including entry `index`.
+    """The state after applying the log up to and including entry `index`.
 
     Args:
-        on_names: told of each list of names or ids that may grow very long, when it is made.
+        on_names: called with each new collection of names or ids that may grow very large.
     """
 
-    # An instance with more than some 30 attributes is searched as a dict, which costs each step of
-    # each entry more.
+    # Without slots, CPython looks attributes up more slowly in an object with over 30 of them.
     __slots__ = (
         "access",
         "active",
@@ -197,18 +195,18 @@ class State:
     def __init__(self, on_names: Callable[[Collection[str]], None] = lambda names: None) -> None:
         self.index = 0  # the log index plus `sharding.index_offset`, as are all stored indexes
         self.term = 0
-        self.schema = 1  # of the newest commands that every member understands
+        self.schema = 1  # the newest command schema that every member supports
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
-        self.incarnation = ""  # what the cluster is since it was made or restored
-        self.restored: Restored | None = None  # from a backup, last
+        self.incarnation = ""  # changes when the cluster is founded or restored
+        self.restored: Restored | None = None  # the latest restore from a backup
         self.time_ms = 0  # cluster time: the newest stamp
-        self.base: TimeBase | None = None  # of cluster time
+        self.base: TimeBase | None = None  # the source of cluster time
         self.tzdata = ""  # release of the time zone database that the cluster plans with
         self.limits = Limits()
         self.byte_limits = ByteLimits()
         self.jobs: dict[str, Job] = keep_hashes({})
         self.runs: dict[str, Run] = keep_hashes({})  # in order of creation
-        # By job name and version: past ones that something refers to. A present one is the job's.
+        # Past definitions that something still refers to, by job name and version.
         self.versions = PastVersions()
         self.requests = Requests(on_names)
         self.retention = Retention()
@@ -223,9 +221,9 @@ class State:
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
-        self.wide: dict[int, BulkOperation] = {}  # by id, those that go on and the last that ended
+        self.wide: dict[int, BulkOperation] = {}  # by id; active and recently ended ones
         self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
-        self.zones: dict[str, str] = {}  # the release whose rules each zone in use has now
+        self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
         self.failing: dict[str, int] = {}  # watched jobs, by the index of their first dead letter
@@ -234,20 +232,20 @@ class State:
         self.reported: dict[str, tuple[str, ...]] = {}
         self.alarms: dict[str, Alarm] = {}  # by kind, while a subscription wants alarms
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
-        # What runs began with that this entry made: by a decision, or by the payload of a trigger.
+        # Shared origins of the runs that this entry creates, by decision or trigger payload.
         self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
-        self.entry_events = 0  # runs of subscriptions that this entry has made
+        self.entry_events = 0  # runs of subscriptions that this entry has created
         self.captures = 0
         self.loaded_templates: list[JobSpec] = []  # while a snapshot is read
         self.interner = Interner()
         self.changed_gates: dict[Scope, None] = {}
-        # By the entry that is being applied, runs as it leaves them; None: gone.
+        # The runs and jobs that the current entry has changed. None means removed.
         self.changed_runs: dict[str, Run | None] = {}
         self.changed_jobs: dict[str, Job | None] = {}
-        self.has_edits = False  # whether jobs did more in that entry than to fire
+        self.has_edits = False  # whether this entry changed a job other than by firing it
         self.changed_calendars: OrderedSet = {}
         self.changed_wide: dict[int, None] = {}
-        self.changed_zones: dict[tuple[str, str], None] = {}  # whose rules are kept from now on
+        self.changed_zones: dict[tuple[str, str], None] = {}  # zone rules that this entry stored
         # -- indexes
         self.jobs_by_namespace = Holdings()
         self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job; see `index_of`
@@ -259,29 +257,29 @@ class State:
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.families = Families()
-        self.key_limits: dict[Scope, Counter[int]] = {}  # what applies to each concurrency key
-        self.failed: dict[str, Names] = {}  # dead letters, by job, of those that have any
+        self.key_limits: dict[Scope, Counter[int]] = {}  # the limits declared for each key
+        self.failed: dict[str, Names] = {}  # dead letters by job; no entry is empty
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
         self.timers = Timers(self.pauses, self.deadlines, self.gates)
-        self.tombstones: OrderedSet = {}  # deleted jobs of which a run has not ended
+        self.tombstones: OrderedSet = {}  # deleted jobs that still have runs
         self.dependants: dict[str, OrderedSet] = {}  # jobs that run after one, by its name
         self.needed_by: dict[str, OrderedSet] = {}  # jobs that need one, by its name
         self.links = Links()
         self.subscriptions: dict[str, OrderedSet] = {}  # by the job, or the namespace, they watch
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
-        self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
+        self.wide_active: dict[int, BulkOperation] = {}  # active ones, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
         self.usage = Usage()
         kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
         self.alone_index = 0  # of the entry with the newest grant under a limit of one
-        self.strays: dict[str, tuple[Scope, int]] = {}  # held runs whose job has left their key
+        self.strays: dict[str, tuple[Scope, int]] = {}  # leased runs; see keys.py
         self.feed = ChangeFeed(self.runs)
         self.due = Due(self.jobs, on_names)
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- queries
 
     @property
     def log_index(self) -> int:
@@ -289,33 +287,33 @@ class State:
         return self.index - self.sharding.index_offset
 
     def job(self, name: str) -> Job | None:
-        """The job of that name; None also for one that is deleted and waits for its last lease."""
+        """The job of that name, or None. A deleted job that still has runs gives None too."""
         job = self.jobs.get(name)
         return None if job is None or job.deleted else job
 
     def spec_of(self, run: Run) -> JobSpec:
-        """The definition that a run executes, as it was when the run was made.
+        """The definition that a run executes.
 
-        It is put together each time: what needs no payload reads `template_of`.
+        This builds a new object, so use `run.template` if you do not need the payload.
         """
         return self.definition(run.job, run.version)
 
     def template_of(self, run: Run) -> JobSpec:
-        """The same, of which only the payload may be missing."""
+        """The definition that a run executes, without its payload."""
         return run.template
 
     def queue_of(self, run: Run) -> str:
         return run.template.queue
 
     def definition(self, name: str, version: int) -> JobSpec:
-        """A version of a job's definition, the present one or one that something refers to."""
+        """The current or a retained past version of a job's definition."""
         job = self.jobs.get(name)
         if job is not None and job.version == version:
             return job.spec
         return self.versions[name, version].spec
 
     def payload_of(self, run: Run) -> bytes:
-        """What a run's handler is given: its own payload, or that of its version of the job."""
+        """The payload for a run's handler: its own, or that of its version of the job."""
         if run.origin.payload is not None:
             return run.origin.payload
         if (child := run.origin.child) is not None:
@@ -341,13 +339,13 @@ class State:
         )
 
     def current_calendars(self, spec: JobSpec) -> tuple[int, ...] | None:
-        """The present versions of the calendars that a definition names; None: one is missing."""
+        """The current versions of a definition's calendars; None if one is missing."""
         found = [self.calendars.get(name) for name in spec.exclusions]
         versions = tuple(each.version for each in found if each is not None)
         return versions if len(versions) == len(found) else None
 
     def fence(self, resource: str) -> Fence | None:
-        """The fence of a resource, unless it is to be forgotten by now."""
+        """The fence of a resource, unless it has expired."""
         fence = self.fences.get(resource)
         return None if fence is None or fence.end_time_ms <= self.time_ms else fence
 
@@ -368,7 +366,7 @@ class State:
         own = self.run_indexes.get(job.name)
         return own is None or not (own.pending or own.active)
 
-    # -- changes, for what machine.py calls --------------------------------------------------------
+    # -- changes; only rules may call these
 
     def begin_entry(self, index: int, stamp_ms: int) -> None:
         self.index = index
@@ -384,7 +382,7 @@ class State:
             counters.remove_unused()
 
     def end_entry(self) -> None:
-        """Notes what the entry has changed, for those who ask by log index."""
+        """Updates the due index and the change feed, and applies a pending rise of the index."""
         if self.changed_jobs:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:
@@ -444,7 +442,7 @@ class State:
         self.changed_gates[scope] = None
 
     def spend(self, scope: Scope, gate: ScopeLimits) -> None:
-        """Notes the level of a gate's bucket; its settings are as they were."""
+        """Stores a new level of a rate limit's bucket, without reporting a change of settings."""
         self.gates[scope] = self.counters[gate.kind][gate.name].gate = gate
 
     def put_wide(self, change: BulkOperation) -> None:

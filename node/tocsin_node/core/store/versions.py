@@ -1,7 +1,7 @@
-"""Definitions that jobs had, for as long as something refers to them.
+"""Past definitions of jobs, kept while something refers to them.
 
-Owns how they are kept: in parts, since a dict that grows is copied, and one with all of them would
-keep the event loop waiting for longer than anything else does. The parts follow from the log alone.
+They are spread over several dicts, because resizing a single one would block the event loop for too
+long. The version number selects the dict, so the order is the same on every replica.
 """
 
 from __future__ import annotations
@@ -49,5 +49,5 @@ class PastVersions(MutableMapping[Key, PastVersion]):
         return sum(map(len, self._parts))
 
     def each(self) -> Iterator[PastVersion]:
-        """The values, in the same order: `values` would look each up."""
+        """The values in order; faster than `values`, which looks up each key."""
         return chain.from_iterable(part.values() for part in self._parts)
