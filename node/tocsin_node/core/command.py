@@ -1,9 +1,9 @@
-"""Every command that a log entry can hold, and its bytes.
+"""The commands that a log entry can hold, and their encoding.
 
-A command is a decision made on the leader: it carries every answer that depends on the host (now,
-next times, ids), and names what it was decided on (version, mark, token), so that machine.py can
-refuse it when that has changed meanwhile. Tags and field order are the wire format: add at the end,
-never reuse a tag. A replica that meets a tag it does not know must stop, not guess.
+A command is a decision of the leader. It carries every value that depends on the host, such as the
+time, and names what it was based on (a version, mark or token), so that a rule can reject it if
+that has changed. Tags and field order are the stored format: append fields, and never reuse a tag.
+A replica that meets an unknown tag must stop.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.sharding import ShardState
 
-SCHEMA = 7  # of the commands and records that this release understands; see Command
-NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
+SCHEMA = 7  # the newest command schema that this release supports
+NOTIFY_SCHEMA = 3  # the schema that introduced subscriptions
 
 
 class UnknownCommand(msgspec.ValidationError):
-    """The log is written in the language of a newer release; a replica must not guess."""
+    """The log holds a command of a newer release, which this replica cannot apply."""
 
 
 class Behind(Record, frozen=True):
-    """Neighbouring nominal times before an occurrence, both ends inclusive."""
+    """Consecutive nominal times before an occurrence. Both ends are inclusive."""
 
     from_ms: int
     to_ms: int
@@ -52,17 +52,17 @@ class Behind(Record, frozen=True):
 
 
 class Decision(Record, frozen=True):
-    """What the leader decided about a job's oldest undecided nominal times, up to one occurrence.
+    """The leader's decision about a job's oldest undecided times, up to one occurrence.
 
-    `behind_*` are those before the occurrence: COALESCED into its run, MISSED by the misfire
-    policy, or SKIPPED because the job was paused. Without an occurrence there are only those.
-    Where a calendar excludes some of them, `stretches` says in order which, and is in place of
-    `behind_from_ms`, `behind_to_ms` and `behind_count`.
+    `behind_*` describe the times before the occurrence: COALESCED into its run, MISSED under the
+    misfire policy, or SKIPPED during a pause. A decision may have only those. If a calendar
+    excludes some of them, `stretches` lists them in order and replaces `behind_from_ms`,
+    `behind_to_ms` and `behind_count`.
     """
 
     occurrence_ms: int | None
     due_time_ms: int = 0
-    late: bool = False  # it misfired itself
+    late: bool = False  # the occurrence itself is a misfire
     behind_from_ms: int = 0
     behind_to_ms: int = 0
     behind_count: int = 0  # 0: none
@@ -87,11 +87,11 @@ class Plan(Record, frozen=True):
 
 
 class RequestKey(Record, frozen=True):
-    """Names a caller's request: the same id with the same digest is the same request."""
+    """Identifies a request. One with the same id and digest is a repeat."""
 
     id: str
     digest: bytes
-    sent_time_ms: int = 0  # when the caller first sent it; 0: it does not say
+    sent_time_ms: int = 0  # when the caller first sent it; 0: unknown
     scope: Annotated[str, Since(5)] = ""  # the id is unique within a namespace, or `@principal`
     actor: Annotated[Actor | None, Since(5)] = None  # see rules/audit.py; None without auth
 
@@ -99,8 +99,8 @@ class RequestKey(Record, frozen=True):
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base of all commands.
 
-    A command that a later release adds, or whose records it gives a new meaning, says since which
-    schema: it is proposed only when every member has been heard to understand that.
+    `schema` is the command schema that introduced the command or its current meaning. It is
+    proposed only once every member supports that schema.
     """
 
     schema: ClassVar[int] = 1
@@ -117,7 +117,7 @@ class BeginTerm(Command, frozen=True, tag=1):
 
 
 class CreateJob(Command, frozen=True, tag=2):
-    """`decisions` are about `at` times that are already past."""
+    """Creates a job. `decisions` cover `at` times that are already past."""
 
     request: RequestKey
     name: str
@@ -126,12 +126,12 @@ class CreateJob(Command, frozen=True, tag=2):
     plan: Plan
 
     @property
-    def schema(self) -> int:  # type: ignore[override]  # which depends on what it says
+    def schema(self) -> int:  # type: ignore[override]
         return _schema_of(self.spec)
 
 
 class UpdateJob(Command, frozen=True, tag=3):
-    """`decisions` settle, under the old version, what came due up to the planning instant."""
+    """Edits a job. `decisions` cover the times that came due under the old version."""
 
     request: RequestKey
     name: str
@@ -143,19 +143,19 @@ class UpdateJob(Command, frozen=True, tag=3):
     plan: Plan
 
     @property
-    def schema(self) -> int:  # type: ignore[override]  # as of CreateJob
+    def schema(self) -> int:  # type: ignore[override]
         return _schema_of(self.spec)
 
 
 class DeleteJob(Command, frozen=True, tag=4):
     request: RequestKey
     name: str
-    version: int  # 0: whatever it is
+    version: int  # 0: any
     cancel_active: bool
 
 
 class PauseJob(Command, frozen=True, tag=5):
-    """Settles what came due before the pause."""
+    """Pauses a job. `decisions` cover the times that came due before the pause."""
 
     request: RequestKey
     name: str
@@ -170,7 +170,7 @@ class PauseJob(Command, frozen=True, tag=5):
 
 
 class ResumeJob(Command, frozen=True, tag=6):
-    """Decides what came due during the pause."""
+    """Resumes a job. `decisions` cover the times that came due during the pause."""
 
     request: RequestKey
     name: str
@@ -250,13 +250,13 @@ class Expire(Command, frozen=True, tag=13):
 
 
 class Lapse(Command, frozen=True, tag=14):
-    """Ends a run that nobody was given before its start deadline."""
+    """Cancels a run that missed its start deadline."""
 
     run: str
 
 
 class AdvanceFence(Command, frozen=True, tag=20):
-    """Shows the token of a live lease for a resource; older ones are refused from then on."""
+    """Presents a live lease's token for a resource. Older tokens are then rejected."""
 
     run: str
     token: int
@@ -265,7 +265,7 @@ class AdvanceFence(Command, frozen=True, tag=20):
 
 
 class RetryRuns(Command, frozen=True, tag=15):
-    """Makes runs that failed or were cancelled wait again, with all their attempts before them."""
+    """Retries failed or cancelled runs, with all their attempts available again."""
 
     request: RequestKey
     names: tuple[str, ...]
@@ -311,12 +311,12 @@ class MoveRuns(Command, frozen=True, tag=19):
 
 
 class SetGate(Command, frozen=True, tag=16):
-    """Sets the limits of a queue or a namespace; leaves alone whether it is paused."""
+    """Sets the limits of a queue or namespace, without pausing or resuming it."""
 
     request: RequestKey
     kind: ScopeKind
     name: str
-    version: int  # 0: whatever it is
+    version: int  # 0: any
     max_held: int
     rate_runs: int
     burst: int
@@ -339,14 +339,14 @@ class DeleteGate(Command, frozen=True, tag=18):
     request: RequestKey
     kind: ScopeKind
     name: str
-    version: int  # 0: whatever it is
+    version: int  # 0: any
 
 
 class SweepRuns(Command, frozen=True, tag=25):
-    """Cancels or retries a slice of the runs that one wide request matches.
+    """Cancels or retries one slice of the runs that a filter matches.
 
-    The first slice takes the request up: runs that came later are none of its concern. Its count is
-    kept with the request id, so that whoever leads goes on, and a repeat changes nothing twice.
+    Runs created after the first slice are left alone. Progress is stored with the request id, so a
+    new leader can continue, and a repeat changes nothing twice.
     """
 
     request: RequestKey
@@ -359,7 +359,7 @@ class SweepRuns(Command, frozen=True, tag=25):
 
 
 class CancelDeleted(Command, frozen=True, tag=26):
-    """Cancels a slice of the runs that a deleted job has left behind."""
+    """Cancels a slice of a deleted job's remaining runs."""
 
     job: str
     uid: int
@@ -367,9 +367,9 @@ class CancelDeleted(Command, frozen=True, tag=26):
 
 
 class SettleJob(Command, frozen=True, tag=27):
-    """Decides an entry's worth of nominal times that are past, whether or not they are due.
+    """Decides some past nominal times, even if jitter still delays them.
 
-    Ahead of an edit that could not decide all of them in its own entry, as when many are jittered.
+    It precedes an edit that has too many such times to decide in one entry.
     """
 
     name: str
@@ -381,7 +381,7 @@ class SettleJob(Command, frozen=True, tag=27):
 
 
 class LeaseUsed(Command, frozen=True, tag=22):
-    """Notes how much of a lease has passed without a heartbeat; 0: it has been renewed since."""
+    """Records how long a lease has had no heartbeat; 0 means that it was renewed."""
 
     run: str
     token: int
@@ -389,15 +389,15 @@ class LeaseUsed(Command, frozen=True, tag=22):
 
 
 class ClockBase(Command, frozen=True, tag=38):
-    """Says where a leader's cluster time comes from now; the entry's stamp is the base itself."""
+    """Records the source of the leader's cluster time. The entry's stamp is the new base."""
 
     source: str
     node_id: str = ""  # whose wall clock is trusted
-    forward_ms: int = 0  # by how much it was set forward
+    forward_ms: int = 0  # how far cluster time jumped forward
 
 
 class UseSchema(Command, frozen=True, tag=24):
-    """Every member understands commands up to this schema, so they may be proposed from now on."""
+    """Enables the commands up to a schema, once every member supports it."""
 
     level: int
 
@@ -411,19 +411,19 @@ class SetByteLimits(Command, frozen=True, tag=80):
 
 
 class BeginIncarnation(Command, frozen=True, tag=40):
-    """Names what the cluster is from now on, so that what was left over from before is told apart.
+    """Gives the cluster a new incarnation id, by which data from an earlier one is recognized.
 
-    `restored`: the log goes on after a backup, so every lease ends; who holds one may have gone on
-    since, or be done.
+    With `restored`, the log continues from a backup, and every lease ends: its worker may have
+    finished the run since.
     """
 
-    before: str  # the name until now; empty for a new cluster
+    before: str  # the previous id; empty for a new cluster
     incarnation: str
     restored: bool
 
 
 class RaiseAlert(Command, frozen=True, tag=23):
-    """Says of a job that it has not succeeded in time."""
+    """Raises the alert of a job that has not succeeded in time."""
 
     name: str
     uid: int
@@ -448,7 +448,7 @@ class ReportAlarms(Command, frozen=True, tag=90):
 
 
 class SaveCheckpoint(Command, frozen=True, tag=21):
-    """Keeps what an attempt leaves for the next one, in case it does not come to its end."""
+    """Stores an attempt's checkpoint, for the next attempt to resume from."""
 
     run: str
     token: int
@@ -456,33 +456,32 @@ class SaveCheckpoint(Command, frozen=True, tag=21):
 
 
 class ApplyJobs(Command, frozen=True, tag=42):
-    """Creates and changes many jobs, each for itself, under one request.
+    """Creates and edits many jobs independently, under one request.
 
-    The items' own request keys are empty. A text stands for a job without a change: `=`, it is so
-    already, or why it was refused; so that a repeat of the request is answered alike.
+    The items' own request keys are empty. A string stands for a job that needs no command: `=` if
+    it is unchanged, or the reason why it was rejected. A repeat can then get the same answer.
     """
 
     request: RequestKey
     items: tuple[CreateJob | UpdateJob | str, ...]
 
     @property
-    def schema(self) -> int:  # type: ignore[override]  # as of CreateJob
+    def schema(self) -> int:  # type: ignore[override]
         return max((each.schema for each in self.items if not isinstance(each, str)), default=1)
 
 
 class CreateJobs(Command, frozen=True, tag=52):
-    """Creates many jobs by column, each for itself, under one request: an ApplyJobs that says once
-    what they have in common.
+    """A compact `ApplyJobs` that only creates jobs, stored by column.
 
-    All are planned from one instant, and none decides a time that is past. Of a column whose values
-    are all the same there may be one alone.
+    All are planned from one instant, and none decides a past time. A column of equal values may
+    hold just one.
     """
 
     schema: ClassVar[int] = 4
 
     request: RequestKey
     mark_time_ms: int
-    definitions: list[bytes]  # as `encode_definition` gives them, without payloads
+    definitions: list[bytes]  # from `encode_definition`, without payloads
     next_times_ms: list[int | None]  # the first nominal time of each definition
     names: list[str]
     numbers: list[int]  # which of the definitions each job has
@@ -491,7 +490,7 @@ class CreateJobs(Command, frozen=True, tag=52):
 
 
 class SetCalendar(Command, frozen=True, tag=30):
-    """Creates or changes an exclusion calendar; the jobs that name it follow as a wide change."""
+    """Creates or changes an exclusion calendar. A bulk operation then replans its jobs."""
 
     request: RequestKey
     name: str
@@ -502,17 +501,17 @@ class SetCalendar(Command, frozen=True, tag=30):
 class DeleteCalendar(Command, frozen=True, tag=31):
     request: RequestKey
     name: str
-    version: int  # 0: whatever it is
+    version: int  # 0: any
 
 
 class ReplanJob(Command, frozen=True, tag=32):
-    """One step of a wide change: settles a job up to the planning instant, and plans it anew.
+    """A step of a bulk operation: decides a job up to the planning time, and replans it.
 
-    `decisions` are under the old rules. Where they are more than an entry can hold, `settled` is
-    False: the job stays as it is but for its mark, and further steps go on from there.
+    `decisions` follow the old plan. If they do not fit in one entry, `settled` is False: only the
+    job's mark moves, and further steps follow.
     """
 
-    change: int  # id of the wide change
+    change: int  # id of the bulk operation
     name: str
     uid: int
     version: int
@@ -520,24 +519,24 @@ class ReplanJob(Command, frozen=True, tag=32):
     decisions: tuple[Decision, ...]
     plan: Plan
     settled: bool
-    calendars: tuple[int, ...]  # the versions that the job is planned under from now on
+    calendars: tuple[int, ...]  # the calendar versions of the new plan
 
 
 class AdvanceWide(Command, frozen=True, tag=33):
-    """A wide change has dealt with all names up to a cursor, so a new leader goes on from there."""
+    """Records that a bulk operation has finished all names up to a cursor."""
 
     change: int
     cursor: str
 
 
 class EndWide(Command, frozen=True, tag=34):
-    """A wide change has dealt with everything."""
+    """Ends a bulk operation."""
 
     change: int
 
 
 class SetZones(Command, frozen=True, tag=35):
-    """Keeps the rules of zones, before something is planned by them; what is known stays so."""
+    """Stores zone rules before a plan uses them. Rules that are already stored do not change."""
 
     schema: ClassVar[int] = 2
 
@@ -545,38 +544,37 @@ class SetZones(Command, frozen=True, tag=35):
 
 
 class BeginTzdata(Command, frozen=True, tag=36):
-    """Plans with another release of the zone database from now on; a wide change brings it to jobs.
+    """Switches to another tzdata release. A bulk operation then replans the affected jobs.
 
-    The rules that it changes are kept already, see SetZones.
+    `SetZones` must have stored the new rules.
     """
 
     schema: ClassVar[int] = 2
 
     before: str  # the release that it replaces
     release: str
-    zones: tuple[str, ...]  # whose rules change, of those that are in use
-    total: int  # jobs that have one of them
+    zones: tuple[str, ...]  # the zones in use whose rules change
+    total: int  # jobs in those zones
 
 
 class ReplanZones(Command, frozen=True, tag=37):
-    """One step of such a change: plans a job by the new rules, on from its mark."""
+    """A step of a tzdata update: replans a job from its mark with the new rules."""
 
     schema: ClassVar[int] = 2
 
-    change: int  # id of the wide change
+    change: int  # id of the bulk operation
     name: str
     uid: int
     version: int
     mark_time_ms: int
-    schedules: tuple[Schedule, ...]  # as they are but for `rules`, `decided_s` and `late_s`
+    schedules: tuple[Schedule, ...]  # unchanged except for `rules`, `decided_s` and `late_s`
     plan: Plan
 
 
 class BeginBackfill(Command, frozen=True, tag=49):
-    """Has occurrences of a job run that never did, a bounded number at a time.
+    """Begins to run occurrences that never ran, a limited number at a time.
 
-    `again` is the request id where they are to run whatever the ledger says of them, under names of
-    their own.
+    If `again` holds the request id, every occurrence runs, under a name that includes that id.
     """
 
     request: RequestKey
@@ -584,7 +582,7 @@ class BeginBackfill(Command, frozen=True, tag=49):
     uid: int
     from_ms: int
     to_ms: int
-    at_once: int  # runs of it that are not over
+    at_once: int  # limit on its unfinished runs
     total: int
     again: str = ""
     rerun: Annotated[tuple[RerunJob, ...], Since(6)] = ()  # this job and its downstream jobs
@@ -602,9 +600,9 @@ class RerunTimes(Command, frozen=True, tag=102):
 
 
 class BackfillRuns(Command, frozen=True, tag=50):
-    """Makes the runs of neighbouring occurrences, all of one range of the ledger, and divides it.
+    """Creates the runs of consecutive occurrences in one ledger range, and splits that range.
 
-    What is left of the range on both sides ends at nominal times, so the leader says which.
+    The parts on both sides must end at nominal times, which only the leader can compute.
     """
 
     change: int
@@ -619,9 +617,9 @@ class BackfillRuns(Command, frozen=True, tag=50):
 
 
 class EndBackfill(Command, frozen=True, tag=51):
-    """It is done, or somebody has cancelled it: then its runs that wait are cancelled as well."""
+    """Ends a backfill. With `cancelled`, it also cancels its pending runs."""
 
-    request: RequestKey  # empty: of the leader itself
+    request: RequestKey  # empty if the leader proposed it
     change: int
     cancelled: bool
 
@@ -785,7 +783,7 @@ class SetShardState(ShardCommand, frozen=True, tag=131):
 
 
 class FoundShard(ShardCommand, frozen=True, tag=132):
-    """Tells a new shard which one it is, before it serves any request."""
+    """Gives a new shard its id, before it serves any request."""
 
     id: int
     port_offset: int
@@ -1024,7 +1022,7 @@ AnyCommand = (
 
 
 def _schema_of(spec: JobSpec) -> int:
-    """An older release would read the definition without the subscription, and go its own way."""
+    """The schema that a definition needs. An older release would ignore its newer parts."""
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
     released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
@@ -1059,7 +1057,7 @@ def decode(data: bytes) -> AnyCommand:
 
 
 def encode_definition(spec: JobSpec) -> bytes:
-    """For `CreateJobs`: equal definitions give equal bytes, by which they are known again."""
+    """Encodes a definition for `CreateJobs`. Equal ones give equal bytes, which caches rely on."""
     return _encoder.encode(trimmed(spec))
 
 
@@ -1076,7 +1074,7 @@ def schema_needed(command: Command) -> int:
 
 
 def check_schema(command: Command) -> None:
-    """Raises UnknownCommand if the cluster is about to use what this release does not know."""
+    """Raises UnknownCommand if the command enables a schema that this release lacks."""
     if isinstance(command, UseSchema) and command.level > SCHEMA:
         raise UnknownCommand(
             f"the cluster uses command schema {command.level}, but this release supports up to "
@@ -1085,5 +1083,5 @@ def check_schema(command: Command) -> None:
 
 
 def digest(*parts: object) -> bytes:
-    """Fingerprint of a request's body, to tell its repeat from another body under the same id."""
+    """Hashes a request's body, to distinguish a repeat from another request with the same id."""
     return hashlib.blake2b(_encoder.encode(trimmed(parts)), digest_size=16).digest()

@@ -1,8 +1,7 @@
-"""A state as bytes and back: what a snapshot holds, row by row, and how indexes follow from it.
+"""Encodes the state as a snapshot, and restores it with its indexes.
 
-Owns the format. Refuses what is damaged, cut short, or written by a release that is not known here.
-What it loads it writes into the state and its indexes itself, in bulk: one record after another, as
-commands do, would take several times as long.
+Equal states give equal bytes. A snapshot that is damaged, truncated or from a newer release is
+rejected. Loading writes to the state in bulk, which is several times faster than using the rules.
 """
 
 from __future__ import annotations
@@ -71,13 +70,11 @@ from tocsin_node.core.store.versions import PastVersion
 
 OLDEST_SNAPSHOT_VERSION = 5  # the first released one; never raise it
 SNAPSHOT_VERSION = 5
-FORM = 7  # of the bytes that equal states give: more may change in them than what can be read
+FORM = 7  # version of the exact encoding; nodes compare state digests only if it is equal
 CHUNK_BYTES = 1024 * 1024  # a chunk with more is split, unless it is a single row
-CHUNK_ROWS = 500  # of the order of 100 KB, and of a fifth of a millisecond to encode
-BLOCK_ROWS = 20 * CHUNK_ROWS  # copied in one go
-COPIED_AT_ONCE = (
-    10_000  # references: 10 to 20 nanoseconds each, up to a microsecond if all are cold
-)
+CHUNK_ROWS = 500  # about 100 KB, and 0.2 ms to encode
+BLOCK_ROWS = 20 * CHUNK_ROWS  # rows copied in one step
+COPIED_AT_ONCE = 10_000  # references; 10 to 20 ns each, or up to 1 us if not cached
 
 _T = TypeVar("_T")
 
@@ -127,14 +124,14 @@ class Encoder:
 
 
 class Captured(Encoder):
-    """A state as it was at one instant, while the state itself goes on.
+    """A frozen copy of the state, which can be encoded while the state keeps changing.
 
-    Holds shallow copies: records are immutable, and a ledger is replaced before it changes. A
-    million references take long enough to be copied in parts; until `copy_on` says that this was
-    the last one, the state must not change. `chunks` may run in another thread, and once.
+    The copy is shallow: records are immutable, and ledgers are copied on write. It is made in
+    steps, and the state must not change until `copy_on` returns False. `chunks` can be called once,
+    from any thread.
 
     Args:
-        on_copied: told of each list of references once it is filled.
+        on_copied: called with each list of references once it is filled.
     """
 
     def __init__(
@@ -170,7 +167,7 @@ class Captured(Encoder):
         self._copying = chain.from_iterable(rows.copy(on_copied) for rows in all_rows)
 
     def copy_on(self) -> bool:
-        """Copies another part, of a millisecond or so; False: now all is copied."""
+        """Copies for about a millisecond. Returns False once everything is copied."""
         copied = 0
         for count in self._copying:
             copied += count
@@ -179,10 +176,10 @@ class Captured(Encoder):
         return False
 
     def chunks(self) -> Iterator[bytes]:
-        """The state in pieces of bounded size, for `restore_chunks`; equal states give equal bytes.
+        """Yields the state in chunks of bounded size, for `restore_chunks`.
 
-        Each dict is written in its own order, which follows from the log alone. So nothing is
-        sorted, and no step holds the interpreter for longer than it takes to encode a piece.
+        Dicts are written in insertion order, which depends only on the log. Nothing is sorted, so
+        no step holds the interpreter lock for longer than it takes to encode one chunk.
         """
         yield self._encode(self._head)
         rules = ((*named, data) for named, data in self._zone_rules.all())
@@ -192,12 +189,12 @@ class Captured(Encoder):
         versions = ((*key, spec) for key, spec in self._calendar_versions.all())
         yield from self._encode_all("calendar_versions", versions)
         past = ((*key, version.spec) for key, version in self._versions.all())
-        yield from self._encode_all("versions", past)  # before ledgers that name them
+        yield from self._encode_all("versions", past)  # before the ledgers that refer to them
         templates = _Templates()
         for jobs, kept in self._jobs.pieces():
             yield from self._encode_all(
                 "templates", templates.add(jobs)
-            )  # before jobs that have them
+            )  # before the jobs that use them
             yield from self._encode_rows("jobs", jobs, templates.columns_of)
             ledgers = [(job.name, one) for job, one in zip(jobs, kept, strict=True) if one]
             rows = ((name, one.floor_ms, one.ranges, one.spans) for name, one in ledgers)
@@ -217,9 +214,9 @@ class Captured(Encoder):
 
 
 class _Rows:
-    """Rows as they were, by columns of equal length, in blocks that are let go of as they are read.
+    """A copy of some columns of equal length, in blocks that are freed as they are read.
 
-    A million references that are let go of at once would keep every other thread waiting.
+    Freeing a million references at once would block every other thread.
     """
 
     def __init__(self, *columns: Iterable[Any]) -> None:
@@ -227,7 +224,7 @@ class _Rows:
         self._blocks: deque[list[list[Any]]] = deque()
 
     def copy(self, on_copied: Callable[[list[Any]], None]) -> Iterator[int]:
-        """Copies a block at a time; how many references it has."""
+        """Copies one block per step, and yields its number of references."""
         while True:
             block = [list(islice(column, BLOCK_ROWS)) for column in self._columns]
             if not block[0]:
@@ -245,44 +242,43 @@ class _Rows:
                 yield [column[start : start + CHUNK_ROWS] for column in block]
 
     def all(self) -> Iterator[tuple[Any, ...]]:
-        """Row after row."""
+        """Yields each row as a tuple."""
         for piece in self.pieces():
             yield from zip(*piece, strict=True)
 
     def singles(self) -> Iterator[Any]:
-        """The same of a single column, without a tuple around each."""
+        """Yields the values of a single column."""
         for (column,) in self.pieces():
             yield from column
 
 
 class _Jobs(Record, frozen=True):
-    """Jobs in a snapshot, by column; one value alone stands for all of them.
+    """Jobs in a snapshot, by column. A column of equal values holds just one.
 
-    Most instants are written by how far they are from another. So what is alike is written once,
-    and read without a loop over the jobs.
+    Most instants are stored as offsets from another column, so that they are usually equal too.
     """
 
     name: list[str]
     uid: list[int]
-    version: list[int]  # since uid
-    template: list[int]  # by number, in the order in which jobs first have them
+    version: list[int]  # offset from uid
+    template: list[int]  # numbered in order of first use
     create_time_ms: list[int]
-    update_time_ms: list[int]  # since create
-    anchor_time_ms: list[int]  # since create
-    mark_time_ms: list[int]  # since anchor
+    update_time_ms: list[int]  # offset from create_time_ms
+    anchor_time_ms: list[int]  # offset from create_time_ms
+    mark_time_ms: list[int]  # offset from anchor_time_ms
     next_time_ms: list[int | None]
-    due_time_ms: list[int | None]  # since next, if there is one
+    due_time_ms: list[int | None]  # offset from next_time_ms, if that is set
     paused: list[bool]
     pause_note: list[str]
     deleted: list[bool]
-    version_mark_time_ms: list[int]  # since anchor
+    version_mark_time_ms: list[int]  # offset from anchor_time_ms
     run_count: list[int]
     watch: list[AlertState | None]
     payload: list[bytes]
 
 
 class _Requests(Record, frozen=True):
-    """Requests in a snapshot, by column as jobs are."""
+    """Requests in a snapshot, by column like `_Jobs`."""
 
     id: list[str]
     digest: list[bytes]
@@ -291,7 +287,7 @@ class _Requests(Record, frozen=True):
     time_ms: list[int]
 
     def each(self) -> Iterator[Request]:
-        # Those of one entry have its index and its time, and so the same objects here, too.
+        # Requests of one entry share the objects for their index and time.
         numbers: dict[int, int] = {}
         count, share = len(self.id), numbers.setdefault
         indexes = _each(list(map(share, self.index, self.index)), count)
@@ -300,20 +296,20 @@ class _Requests(Record, frozen=True):
 
 
 class _Runs(Record, frozen=True):
-    """Runs in a snapshot, by column as jobs are; what some have in common is there once."""
+    """Runs in a snapshot, by column like `_Jobs`. Equal origins and stages are stored once."""
 
     name: list[str]
     job: list[str]
     uid: list[int]
     version: list[int]
     origins: list[Origin]
-    origin: list[int]  # by its place among them
+    origin: list[int]  # position in `origins`
     stages: list[RunProgress]
     stage: list[int]
     result: list[bytes]
 
     def each(self, templates: Iterable[JobSpec]) -> Iterator[Run]:
-        """The runs themselves."""
+        """Rebuilds the runs."""
         count = len(self.name)
         return map(
             Run,
@@ -329,14 +325,14 @@ class _Runs(Record, frozen=True):
 
 
 class _Templates:
-    """The templates of a snapshot, numbered in the order in which jobs first have them."""
+    """Numbers the templates of a snapshot in order of first use."""
 
     def __init__(self) -> None:
         self._by_id: dict[int, int] = {}  # the captured jobs keep each object alive
         self._by_value: dict[JobSpec, int] = {}
 
     def add(self, jobs: list[Job]) -> list[JobSpec]:
-        """Numbers the templates of jobs; those that none before them had."""
+        """Numbers the templates of some jobs, and returns the new ones."""
         new: list[JobSpec] = []
         for job in jobs:
             template = job.template
@@ -348,7 +344,7 @@ class _Templates:
         return new
 
     def columns_of(self, jobs: Sequence[Job]) -> _Jobs:
-        """Jobs whose templates have been added."""
+        """The columns of some jobs, whose templates must have been added."""
         numbers = self._by_id
         return _Jobs(
             [job.name for job in jobs],
@@ -398,8 +394,8 @@ def _runs_of(runs: Sequence[Run]) -> _Runs:
 
 
 def _places(values: list[_T]) -> tuple[list[_T], list[int]]:
-    """Each value once, in order, and where each is among these; equal ones are the same."""
-    by_id: dict[int, int] = {}  # most are the same object, which is found sooner
+    """The distinct values in order, and the position of each value among them."""
+    by_id: dict[int, int] = {}  # faster, since most equal values are the same object
     by_value: dict[_T, int] = {}
     for value in values:
         if id(value) not in by_id:
@@ -412,7 +408,7 @@ def _since(next_ms: int | None, due_ms: int | None) -> int | None:
 
 
 def _once(values: list[_T]) -> list[_T]:
-    """The value alone if all are the same."""
+    """Shortens a column of equal values to one."""
     return values[:1] if values.count(values[0]) == len(values) else values
 
 
@@ -433,14 +429,14 @@ class _Head(Record, frozen=True):
 
 
 class _Section(Record, frozen=True):
-    """Every further chunk: rows of one kind, in the order that `Captured.chunks` names them."""
+    """Every chunk after the first: rows of one section, in the order of `Captured.chunks`."""
 
     name: str
     rows: msgspec.Raw
 
 
 def capture(state: State) -> Captured:
-    """All of a state at once, in some 20 ms for a million records."""
+    """Captures a state in one step, which takes about 20 ms for a million records."""
     captured = Captured(state)
     while captured.copy_on():
         pass
@@ -480,7 +476,7 @@ def restore_chunks(
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
+            state.begin_entry(state.index, state.time_ms)  # frees the changes that loading recorded
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
             return state
@@ -509,10 +505,7 @@ def load_section(state: State, name: str, rows: Any) -> None:
 
 
 def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
-    """The runs in a snapshot that a worker held, without their definitions.
-
-    Raises as `restore_chunks`.
-    """
+    """The leased runs in a snapshot, without their definitions. Raises like `restore_chunks`."""
     remaining = iter(chunks)
     next(remaining, b"")
     decode_section = msgspec.msgpack.Decoder(_Section).decode
@@ -525,7 +518,7 @@ def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
 
 
 def snapshot(state: State) -> bytes:
-    """All that a replica needs to go on from `state.index`; equal states give equal bytes."""
+    """The whole state as bytes. Equal states give equal bytes."""
     return b"".join(len(chunk).to_bytes(4, "big") + chunk for chunk in capture(state).chunks())
 
 
@@ -551,11 +544,11 @@ def _load_templates(state: State, templates: list[JobSpec]) -> None:
 
 
 def _load_jobs(state: State, rows: _Jobs) -> None:
-    """As `put_job` for each, by column: most of a start with many jobs is spent here."""
+    """Like `put_job` for each job, but by column. This dominates a start with many jobs."""
     times, count = state.interner.times, len(rows.name)
     if len(times) >= SHARED_MAX:
         times.clear()
-    share = times.setdefault  # the same object for the same number: they weigh more than it tells
+    share = times.setdefault  # sharing equal integers saves much memory
     uids = _each(list(map(share, rows.uid, rows.uid)), count)
     created = _each(list(map(share, rows.create_time_ms, rows.create_time_ms)), count)
     anchors = _sums(created, rows.anchor_time_ms)
@@ -597,12 +590,12 @@ def _load_jobs(state: State, rows: _Jobs) -> None:
 
 
 def _each(values: list[_T], count: int) -> list[_T]:
-    """What `_once` was given."""
+    """Expands a column that `_once` shortened."""
     return values * count if len(values) == 1 else values
 
 
 def _sums(bases: list[int], since: list[int]) -> list[int]:
-    """Instants by how far they are from others; the very same objects where that is nothing."""
+    """Adds offsets to a column. Where the offset is 0, it reuses the object."""
     if since == [0]:
         return bases
     both = zip(bases, _each(since, len(bases)), strict=True)
@@ -611,7 +604,7 @@ def _sums(bases: list[int], since: list[int]) -> list[int]:
 
 def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
     name, version, spec = row
-    state.versions[name, version] = PastVersion(spec, 0)  # until those that refer to it are loaded
+    state.versions[name, version] = PastVersion(spec, 0)  # uses are counted as they are loaded
     state.usage.payloads.add(namespace_of(name), len(spec.payload))
     use_calendars(state, spec, +1)
 
@@ -619,7 +612,7 @@ def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
 def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
     before: tuple[object, ...] | None = None
     for name, floor_ms, ranges, spans in rows:
-        if before != (floor_ms, ranges, spans):  # else they always fired together
+        if before != (floor_ms, ranges, spans):  # equal ledgers are shared
             before = floor_ms, ranges, spans
             ledger = Ledger(floor_ms, spans, SHARED)
             ledger.fill(ranges)
@@ -633,7 +626,7 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
 
 def _load_runs(state: State, rows: _Runs) -> None:
     jobs = [state.jobs[name] for name in rows.job]
-    rows.job[:] = [job.name for job in jobs]  # the same object
+    rows.job[:] = [job.name for job in jobs]  # share the name's string
     templates = [
         job.template
         if version == job.version
