@@ -92,7 +92,7 @@ check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
 # Then tests for each library of the node extra, with its oldest version ahead of the locked one.
 OLDEST_TESTS := leader/test_metrics.py inputs/test_ics.py config/test_config.py schedule/test_cron_cases.py \
-  core/test_compat.py web/test_sessions.py web/test_api.py::test_the_http_api_page \
+  client/test_convert.py core/test_compat.py web/test_sessions.py web/test_api.py::test_the_http_api_page \
   web/test_pages.py::test_a_team_sees_nothing_of_another \
   api/test_tls.py::test_every_listener_serves_a_renewed_certificate_without_a_restart
 check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed

@@ -14,13 +14,13 @@ from tocsin.schedule import instant
 
 _E = TypeVar("_E", bound=enum.StrEnum)
 
-INSTANTS_KEPT = 1_024  # that were read lately
+INSTANTS_KEPT = 1_024  # in the cache of decoded timestamps
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def timestamp(value: datetime) -> Timestamp:
-    """An instant for the wire; refuses datetimes without a zone (ValueError)."""
+    """Converts an aware datetime. Raises ValueError for a naive one."""
     micros = (instant(value) - _EPOCH) // timedelta(microseconds=1)
     return Timestamp(seconds=micros // 1_000_000, nanos=micros % 1_000_000 * 1000)
 
@@ -31,7 +31,7 @@ def from_timestamp(value: Timestamp) -> datetime:
 
 @functools.lru_cache(maxsize=INSTANTS_KEPT)
 def _utc(seconds: int, microseconds: int) -> datetime:
-    """Runs that are told of together mostly have their times in common."""
+    """Cached, because the runs in one response usually share their times."""
     return _EPOCH + timedelta(seconds=seconds, microseconds=microseconds)
 
 
@@ -58,6 +58,12 @@ def optional_duration(message: Any, name: str) -> timedelta | None:
     return from_duration(getattr(message, name)) if message.HasField(name) else None
 
 
+def is_repeated(field: Any) -> bool:
+    # `label` is deprecated in newer releases, and `is_repeated` is missing from older ones.
+    repeated = getattr(field, "is_repeated", None)
+    return bool(field.label == field.LABEL_REPEATED if repeated is None else repeated)
+
+
 def to_enum(wrapper: Any, value: enum.StrEnum) -> Any:
     """The protocol's number for a value; the first member stands for "unset"."""
     return _numbers(wrapper, type(value))[value]
@@ -70,7 +76,7 @@ def from_enum(wrapper: Any, number: int, kind: type[_E]) -> _E:
 
 @functools.cache
 def _numbers(wrapper: Any, kind: type[enum.StrEnum]) -> dict[enum.StrEnum, int]:
-    """Numbers by member: to look for them in the wrapper each time costs more than all else."""
+    """The protocol number of each member. Cached, because lookups in the wrapper are slow."""
     prefix = str(wrapper.Name(0)).removesuffix("UNSPECIFIED")
     unset, *others = kind
     return {unset: 0} | {each: wrapper.Value(f"{prefix}{each.value}") for each in others}
@@ -78,5 +84,5 @@ def _numbers(wrapper: Any, kind: type[enum.StrEnum]) -> dict[enum.StrEnum, int]:
 
 @functools.cache
 def _members(wrapper: Any, kind: type[_E]) -> dict[int, _E]:
-    """Members by number; a number that a newer node may send is not among them."""
+    """The member for each protocol number that this release knows."""
     return {number: cast("_E", each) for each, number in _numbers(wrapper, kind).items()}

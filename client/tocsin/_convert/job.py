@@ -20,44 +20,33 @@ from tocsin._convert.common import (
     to_enum,
     wire_duration,
 )
-from tocsin._convert.needs import from_job_times, from_need, to_need
+from tocsin._convert.needs import from_need, to_need
 from tocsin._convert.params import from_param, to_param
+from tocsin._convert.reader import read, read_optional
 from tocsin._convert.run import status_reason
-from tocsin._convert.stalls import from_stall
 from tocsin._items import items
 from tocsin.calendar import OnExcluded
+from tocsin.diagnostics import Stall
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     After,
-    AfterCondition,
     Applied,
-    AuditFault,
-    AuditFaultKind,
-    Backfill,
     EventKind,
-    Explanation,
-    ExplanationStep,
-    Fire,
     Job,
     JobAlert,
-    JobAudit,
     JobResult,
     MisfirePolicy,
     Notify,
-    OccurrenceOutcome,
-    OccurrenceRange,
-    OccurrenceResult,
     OverlapPolicy,
-    Preview,
     RetryPolicy,
     RunState,
 )
 from tocsin.v1 import job_pb2, run_pb2
 
-DEFAULT_NAMESPACE = "default"  # of names without one
-DEFINITIONS_KEPT = 4_096  # that were written lately
+DEFAULT_NAMESPACE = "default"  # for names without a namespace
+DEFINITIONS_KEPT = 4_096  # in each cache of encoded definitions
 
-# What the definitions of many jobs have in common, but for what may be changed after it was given.
+# The hashable fields that many jobs share. Their encoding is cached.
 _COMMON = (
     *("queue", "handler", "after", "content_type", "overlap_policy", "misfire_policy"),
     *("catchup_limit", "max_runs", "keep_runs", "max_concurrent_runs", "concurrency_key"),
@@ -71,7 +60,7 @@ _common = operator.attrgetter(*_COMMON)
 
 
 def to_job(job: Job) -> job_pb2.Job:
-    """A job for the wire, without the fields that the cluster sets, but with the etag."""
+    """Encodes a job with its etag, but without the other fields that the cluster sets."""
     message = job_pb2.Job()
     _write_definition(job, message)
     message.name = job.name
@@ -80,7 +69,7 @@ def to_job(job: Job) -> job_pb2.Job:
 
 
 def definition_of(job: Job) -> bytes:
-    """A job on the wire, without its name and its payload: equal bytes for jobs defined alike."""
+    """Serializes a job without its name and payload. Equal definitions give equal bytes."""
     if (
         job.etag
         or job.labels
@@ -131,11 +120,7 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
 
 @functools.lru_cache(maxsize=DEFINITIONS_KEPT)
 def _definition(schedules: tuple[Schedule, ...], common: tuple[Any, ...]) -> bytes:
-    """A message, written once for all jobs that are alike: those of one program mostly are.
-
-    Args:
-        common: values of `_COMMON`.
-    """
+    """Serializes schedules and the values of `_COMMON`, which most of a program's jobs share."""
     message = job_pb2.Job.FromString(_schedules(schedules) + _policies(common[2:]))
     for name, value in zip(_COMMON, common[:2], strict=False):
         if value is not None:
@@ -168,7 +153,7 @@ def _policies(policies: tuple[Any, ...]) -> bytes:
 
 
 def _set(message: job_pb2.Job, name: str, value: object) -> None:
-    """Sets a field of a job that is no length; TypeError says which field is of a wrong type."""
+    """Sets a scalar field. Raises a TypeError that names the field if the type is wrong."""
     try:
         setattr(message, name, value)
     except (AttributeError, TypeError):  # which of them depends on the release of protobuf
@@ -187,18 +172,13 @@ def from_job(message: job_pb2.Job) -> Job:
         name=message.name,
         handler=message.handler,
         schedules=tuple(from_schedule(schedule) for schedule in message.schedules),
-        after=tuple(
-            After(after.job, from_enum(job_pb2.AfterCondition, after.condition, AfterCondition))
-            for after in message.after
-        ),
+        after=tuple(read(After, each) for each in message.after),
         needs=tuple(map(from_need, message.needs)),
         needs_timeout=optional_duration(message, "needs_timeout"),
         queue=message.queue,
         payload=message.payload,
         content_type=message.content_type,
-        retry_policy=(
-            _from_retry_policy(message.retry_policy) if message.HasField("retry_policy") else None
-        ),
+        retry_policy=read_optional(RetryPolicy, message, "retry_policy"),
         attempt_timeout=optional_duration(message, "attempt_timeout"),
         lease_duration=optional_duration(message, "lease_duration"),
         priority=message.priority if message.HasField("priority") else None,
@@ -209,7 +189,7 @@ def from_job(message: job_pb2.Job) -> Job:
         labels=dict(message.labels),
         must_succeed_within=optional_duration(message, "must_succeed_within") or None,
         last_success_time=optional_time(message, "last_success_time"),
-        alert=_from_alert(message),
+        alert=read_optional(JobAlert, message, "alert"),
         jitter=optional_duration(message, "jitter"),
         uid=message.uid,
         etag=message.etag,
@@ -242,12 +222,12 @@ def from_job(message: job_pb2.Job) -> Job:
         max_concurrent_runs=message.max_concurrent_runs,
         concurrency_key=message.concurrency_key,
         max_concurrent_per_key=message.max_concurrent_per_key,
-        notify=_from_notify(message) if message.HasField("notify") else None,
+        notify=read_optional(Notify, message, "notify"),
         dropped_event_count=message.dropped_event_count,
         last_dropped_event_time=optional_time(message, "last_dropped_event_time"),
         dead_letter_count=message.dead_letter_count,
         waits_for=message.waits_for,
-        stalls=tuple(map(from_stall, message.stalls)),
+        stalls=tuple(read(Stall, each) for each in message.stalls),
         exclusions=tuple(message.exclusions),
         on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),
         exclusion_note=message.exclusion_note,
@@ -261,18 +241,12 @@ def from_job(message: job_pb2.Job) -> Job:
     )
 
 
-def _from_notify(message: job_pb2.Job) -> Notify:
-    kinds = (from_enum(run_pb2.EventKind, kind, EventKind) for kind in message.notify.events)
-    summary = optional_duration(message.notify, "summary")
-    return Notify(tuple(kinds), tuple(message.notify.jobs), message.notify.after_failures, summary)
-
-
 def to_on_excluded(value: OnExcluded) -> Any:
     return to_enum(job_pb2.OnExcluded, value)
 
 
 def to_payload(payload: bytes) -> bytes:
-    """The same; a TypeError that says how it is made tells those who pass arguments."""
+    """Returns the payload. Raises TypeError, with advice, if it is not bytes."""
     if not isinstance(payload, bytes):
         raise TypeError(
             f"payload: got {type(payload).__name__}, expected bytes; use Job.json(region='eu') to "
@@ -300,17 +274,6 @@ def to_schedule(schedule: Schedule) -> job_pb2.Schedule:
     if schedule.end_time is not None:
         message.end_time.CopyFrom(timestamp(schedule.end_time))
     return message
-
-
-def _from_alert(message: job_pb2.Job) -> JobAlert | None:
-    if not message.HasField("alert"):
-        return None
-    alert = message.alert
-    return JobAlert(
-        raise_time=from_timestamp(alert.raise_time),
-        log_index=alert.log_index,
-        message=alert.message,
-    )
 
 
 def from_schedule(message: job_pb2.Schedule) -> Schedule:
@@ -351,26 +314,12 @@ def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:
     return message
 
 
-def _from_retry_policy(message: job_pb2.RetryPolicy) -> RetryPolicy:
-    return RetryPolicy(
-        max_attempts=message.max_attempts,
-        initial_backoff=optional_duration(message, "initial_backoff"),
-        backoff_multiplier=message.backoff_multiplier,
-        max_backoff=optional_duration(message, "max_backoff"),
-        non_retryable_errors=tuple(message.non_retryable_errors),
-    )
-
-
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:
     return Applied(job=from_job(message.job), created=message.created, changed=message.changed)
 
 
 def from_job_results(response: job_pb2.ApplyJobsResponse, names: Iterable[str]) -> list[JobResult]:
-    """What became of jobs.
-
-    Args:
-        names: as they were sent.
-    """
+    """The result for each job of a batch. `names` are the names in the request."""
     if response.all_created:
         full = (name if "/" in name else f"{DEFAULT_NAMESPACE}/{name}" for name in names)
         return [
@@ -391,108 +340,3 @@ def from_job_results(response: job_pb2.ApplyJobsResponse, names: Iterable[str]) 
             )
         )
     return results
-
-
-def from_preview(message: job_pb2.PreviewFireTimesResponse) -> Preview:
-    return Preview(
-        fires=tuple(
-            Fire(
-                time=from_timestamp(fire.time),
-                local_time=fire.local_time,
-                dst_note=fire.dst_note,
-                exclusion_note=fire.exclusion_note,
-                skipped=fire.skipped,
-                moved_to_time=optional_time(fire, "moved_to_time"),
-                needs=from_job_times(fire.needs),
-            )
-            for fire in message.fires
-        ),
-        descriptions=tuple(message.descriptions),
-        warnings=tuple(message.warnings),
-    )
-
-
-def from_range(message: job_pb2.OccurrenceRange) -> OccurrenceRange:
-    return OccurrenceRange(
-        from_time=from_timestamp(message.from_time),
-        to_time=from_timestamp(message.to_time),
-        count=message.count,
-        outcome=from_enum(job_pb2.OccurrenceOutcome, message.outcome, OccurrenceOutcome),
-        run=message.run,
-        reason=message.reason,
-        job_version=message.job_version,
-        log_index=message.log_index,
-    )
-
-
-def from_audit(message: job_pb2.JobAudit) -> JobAudit:
-    return JobAudit(
-        name=message.name,
-        from_time=from_timestamp(message.from_time),
-        through_time=from_timestamp(message.through_time),
-        occurrence_count=message.occurrence_count,
-        fault_count=message.fault_count,
-        not_cross_checked=tuple(message.not_cross_checked),
-        succeeded_count=message.succeeded_count,
-        failed_count=message.failed_count,
-        cancelled_count=message.cancelled_count,
-        unknown_result_count=message.unknown_result_count,
-        unsuccessful=tuple(
-            OccurrenceResult(
-                time=from_timestamp(each.time),
-                result=from_enum(run_pb2.RunState, each.result, RunState),
-            )
-            for each in message.unsuccessful
-        ),
-        faults=tuple(
-            AuditFault(
-                kind=from_enum(job_pb2.AuditFaultKind, fault.kind, AuditFaultKind),
-                from_time=from_timestamp(fault.from_time),
-                to_time=from_timestamp(fault.to_time),
-                count=fault.count,
-                message=fault.message,
-            )
-            for fault in message.faults
-        ),
-    )
-
-
-def from_explanation(message: job_pb2.Explanation) -> Explanation:
-    return Explanation(
-        time=from_timestamp(message.time),
-        is_nominal=message.is_nominal,
-        outcome=from_enum(job_pb2.OccurrenceOutcome, message.outcome, OccurrenceOutcome),
-        run=message.run,
-        result=from_enum(run_pb2.RunState, message.result, RunState) if message.result else None,
-        run_evicted=message.run_evicted,
-        steps=tuple(
-            ExplanationStep(
-                kind=step.kind,
-                text=step.text,
-                log_index=step.log_index,
-                time=optional_time(step, "time"),
-                fencing_token=step.fencing_token,
-            )
-            for step in message.steps
-        ),
-    )
-
-
-def from_backfill(message: job_pb2.Backfill) -> Backfill:
-    return Backfill(
-        id=message.id,
-        job=message.job,
-        from_time=optional_time(message, "from_time"),
-        to_time=optional_time(message, "to_time"),
-        max_concurrent_runs=message.max_concurrent_runs,
-        total_count=message.total_count,
-        done_count=message.done_count,
-        unfinished_count=message.unfinished_count,
-        begin_time=optional_time(message, "begin_time"),
-        end_time=optional_time(message, "end_time"),
-        cancelled=message.cancelled,
-        last_time=optional_time(message, "last_time"),
-        downstream=from_job_times(message.downstream),
-        left_out=tuple(message.left_out),
-        failed_count=message.failed_count,
-    )

@@ -1,11 +1,9 @@
-"""Converts `Job.needs` and the times that they pair."""
+"""Converts `Job.needs`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-from tocsin._convert.common import from_timestamp, wire_duration
-from tocsin.types import JobTimes, Need
+from tocsin._convert.common import wire_duration
+from tocsin.types import Need
 from tocsin.v1 import job_pb2
 
 
@@ -26,16 +24,4 @@ def from_need(message: job_pb2.Need) -> Need:
         offset=message.offset.ToTimedelta(),
         if_skipped="ignore" if message.ignore_skipped else "wait",
         on_failure="fail" if message.fail_fast else "wait",
-    )
-
-
-def from_job_times(messages: Iterable[job_pb2.JobTimes]) -> tuple[JobTimes, ...]:
-    return tuple(
-        JobTimes(
-            job=each.job,
-            from_time=from_timestamp(each.from_time),
-            to_time=from_timestamp(each.to_time),
-            count=each.count,
-        )
-        for each in messages
     )

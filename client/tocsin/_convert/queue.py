@@ -1,27 +1,24 @@
-"""Converts between the messages of queue.proto and the public types."""
+"""Converts a queue to its message."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from tocsin._convert.common import (
-    from_enum,
-    optional_duration,
-    optional_time,
     to_enum,
     wire_duration,
 )
-from tocsin.types import Queue, QueueKind, RateLimit
+from tocsin.types import Queue, QueueKind
 from tocsin.v1 import queue_pb2
 
 
 def to_queue_kind(kind: QueueKind | str) -> Any:
-    """Raises ValueError for a word that is no kind."""
+    """Raises ValueError for an unknown kind."""
     return to_enum(queue_pb2.QueueKind, QueueKind(kind))
 
 
 def to_queue(queue: Queue) -> queue_pb2.Queue:
-    """A queue's limits for the wire, without the fields that the cluster sets, with the etag."""
+    """Encodes a queue's limits and etag, without the other fields that the cluster sets."""
     message = queue_pb2.Queue(
         kind=to_queue_kind(queue.kind),
         name=queue.name,
@@ -34,26 +31,3 @@ def to_queue(queue: Queue) -> queue_pb2.Queue:
         if queue.rate_limit.interval is not None:
             message.rate_limit.interval.CopyFrom(wire_duration(queue.rate_limit.interval))
     return message
-
-
-def from_queue(message: queue_pb2.Queue) -> Queue:
-    rate = None
-    if message.HasField("rate_limit"):
-        rate = RateLimit(
-            message.rate_limit.runs,
-            optional_duration(message.rate_limit, "interval"),
-            message.rate_limit.burst,
-        )
-    return Queue(
-        name=message.name,
-        kind=from_enum(queue_pb2.QueueKind, message.kind, QueueKind),
-        max_concurrent_runs=message.max_concurrent_runs,
-        rate_limit=rate,
-        etag=message.etag,
-        paused=message.paused,
-        pause_note=message.pause_note,
-        resume_time=optional_time(message, "resume_time"),
-        held_run_count=message.held_run_count,
-        waiting_run_count=message.waiting_run_count,
-        worker_count=message.worker_count,
-    )

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 from google.rpc import error_details_pb2, status_pb2
 
-from tocsin._convert.common import from_enum, from_timestamp, optional_time, wire_duration
+from tocsin._convert.common import from_enum, optional_time, wire_duration
+from tocsin._convert.reader import read, read_optional
 from tocsin.types import (
     Attempt,
     AttemptDetails,
@@ -15,16 +16,14 @@ from tocsin.types import (
     AttemptOutcome,
     Children,
     Event,
-    EventKind,
     ItemResult,
     Part,
-    ProcessExit,
     Run,
     RunCause,
     RunChanges,
     RunState,
 )
-from tocsin.v1 import run_pb2, worker_pb2
+from tocsin.v1 import run_pb2
 
 
 def from_run(message: run_pb2.Run) -> Run:
@@ -57,67 +56,20 @@ def from_run(message: run_pb2.Run) -> Run:
         upstream=message.upstream,
         params=dict(sorted(message.params.items())) if message.params else {},
         payload=message.payload,
-        event=optional_event(message),
+        event=read_optional(Event, message, "event"),
         checkpoint_size=message.checkpoint_size,
         hand_retry_count=message.hand_retry_count,
         awaits_needs=message.awaits_needs,
         uncounted_drains_left=message.uncounted_drains_left,
         start_deadline_time=optional_time(message, "start_deadline_time"),
         parent=message.parent,
-        part=_from_part(message.part) if message.parent else None,
+        part=read(Part, message.part) if message.parent else None,
         host=message.host,
-        children=_from_children(message.children) if message.HasField("children") else None,
-    )
-
-
-def _from_part(part: run_pb2.Part) -> Part:
-    return Part(name=part.name, index=part.index, count=part.count)
-
-
-def _from_children(children: run_pb2.Children) -> Children:
-    return Children(
-        count=children.count,
-        succeeded_count=children.succeeded_count,
-        failed_count=children.failed_count,
-        cancelled_count=children.cancelled_count,
-    )
-
-
-def optional_event(message: run_pb2.Run | worker_pb2.Assignments.Item) -> Event | None:
-    """What a run of a subscription tells of; None for other runs."""
-    return _from_event(message.event) if message.HasField("event") else None
-
-
-def _from_event(event: run_pb2.Event) -> Event:
-    return Event(
-        kind=from_enum(run_pb2.EventKind, event.kind, EventKind),
-        job=event.job,
-        job_uid=event.job_uid,
-        run=event.run,
-        log_index=event.log_index,
-        time=from_timestamp(event.time),
-        attempt=event.attempt,
-        max_attempts=event.max_attempts,
-        fencing_token=event.fencing_token,
-        error_kind=event.error_kind,
-        error_message=event.error_message,
-        failure_streak=event.failure_streak,
-        events=tuple(map(_from_event, event.events)),
-        dashboard_url=event.dashboard_url,
-        nominal_time=optional_time(event, "nominal_time"),
-        covers_from_time=optional_time(event, "covers_from_time"),
-        covers_to_time=optional_time(event, "covers_to_time"),
-        covers_count=event.covers_count,
-        upstream=event.upstream,
+        children=read_optional(Children, message, "children"),
     )
 
 
 def _from_attempt(message: run_pb2.Attempt) -> Attempt:
-    error = (
-        AttemptError(kind=message.error.kind, message=message.error.message)
-        if message.HasField("error")
-        else None
-    )
     return Attempt(
         number=message.number,
         worker_id=message.worker_id,
@@ -125,9 +77,9 @@ def _from_attempt(message: run_pb2.Attempt) -> Attempt:
         start_time=optional_time(message, "start_time"),
         end_time=optional_time(message, "end_time"),
         outcome=from_enum(run_pb2.AttemptOutcome, message.outcome, AttemptOutcome),
-        error=error,
+        error=read_optional(AttemptError, message, "error"),
         output_dropped=message.output_dropped,
-        details=_from_details(message.details) if message.HasField("details") else None,
+        details=read_optional(AttemptDetails, message, "details"),
     )
 
 
@@ -136,23 +88,6 @@ def wire_details(details: AttemptDetails) -> run_pb2.AttemptDetails:
     if details.process is not None:
         fields["process"]["cpu_duration"] = wire_duration(details.process.cpu_duration)
     return run_pb2.AttemptDetails(**fields)
-
-
-def _from_details(message: run_pb2.AttemptDetails) -> AttemptDetails:
-    process = ProcessExit(
-        exit_code=message.process.exit_code,
-        signal=message.process.signal,
-        cpu_duration=message.process.cpu_duration.ToTimedelta(),
-        peak_memory_bytes=message.process.peak_memory_bytes,
-        left_running=tuple(message.process.left_running),
-        killed=tuple(message.process.killed),
-    )
-    return AttemptDetails(
-        output=message.output,
-        output_truncated_bytes=message.output_truncated_bytes,
-        traceback=message.traceback,
-        process=process if message.HasField("process") else None,
-    )
 
 
 def from_changes(message: run_pb2.WatchRunsResponse) -> RunChanges:
@@ -173,7 +108,7 @@ def from_item_status(name: str, status: status_pb2.Status) -> ItemResult:
 
 
 def status_reason(status: status_pb2.Status) -> str:
-    """Of one item of a call for many; empty: it was done."""
+    """The error reason of one item in a batch. Empty if it succeeded."""
     if status.code == 0:
         return ""
     for detail in status.details:

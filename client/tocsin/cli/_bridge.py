@@ -79,7 +79,7 @@ def preview_offline(
     schedules: Sequence[Schedule], after: datetime | None = None, count: int = 1
 ) -> Preview:
     """Like `Client.preview`, with this machine's clock and installed time zone database."""
-    from tocsin import _convert
+    from tocsin import _convert, types
     from tocsin_node.service.jobs import offline
 
     now = datetime.now(UTC)
@@ -92,4 +92,4 @@ def preview_offline(
         )
     except ValueError as error:
         raise BadInput(str(error)) from error
-    return _convert.from_preview(response)
+    return _convert.read(types.Preview, response)

@@ -14,6 +14,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from tocsin import access, calendar, diagnostics, graph, shards, types, usage
+from tocsin._convert.common import is_repeated
 from tocsin._convert.job import to_job
 from tocsin._convert.params import to_param
 from tocsin.params import Param
@@ -147,7 +148,7 @@ def _set(message: Message, field: Any, value: Any) -> None:
     target = getattr(message, field.name)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         target.update(value)
-    elif field.message_type is not None and _is_repeated(field):
+    elif field.message_type is not None and is_repeated(field):
         for item in value:
             if isinstance(item, datetime):
                 target.add().FromDatetime(item)
@@ -159,20 +160,14 @@ def _set(message: Message, field: Any, value: Any) -> None:
         target.FromTimedelta(value)
     elif field.message_type is not None:
         target.CopyFrom(_filled(value))
-    elif _is_repeated(field) and field.enum_type is not None:
+    elif is_repeated(field) and field.enum_type is not None:
         target.extend(_enum_number(field.enum_type, item) for item in value)
-    elif _is_repeated(field):
+    elif is_repeated(field):
         target.extend(value)
     elif field.enum_type is not None:
         setattr(message, field.name, _enum_number(field.enum_type, value))
     else:
         setattr(message, field.name, value)
-
-
-def _is_repeated(field: Any) -> bool:
-    # `label` is deprecated in newer releases, and `is_repeated` is missing from older ones.
-    repeated = getattr(field, "is_repeated", None)
-    return bool(field.label == field.LABEL_REPEATED if repeated is None else repeated)
 
 
 def _enum_number(enum: Any, value: str) -> int:

@@ -6,15 +6,18 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from datetime import UTC, datetime, timedelta
 
+from tocsin import _convert
 from tocsin._convert import access as convert
 from tocsin._transport.credentials import new_token, token_hash
 from tocsin._transport.retry import new_request_id
 from tocsin.access import (
     AccessEvent,
     AccessPolicy,
+    Binding,
     Identity,
     IssuedToken,
     Issuer,
+    NamespacePolicy,
     Principal,
     SignInSession,
     Token,
@@ -48,7 +51,7 @@ class AccessCalls(ServiceCalls):
         """Returns the caller's principal, roles and namespaces."""
         request = access_pb2.WhoAmIRequest()
         response = await self._pool.call(lambda s: s.access.WhoAmI, request, within=self.timeout)
-        return convert.from_identity(response)
+        return _convert.read(Identity, response)
 
     async def apply_access(
         self,
@@ -101,10 +104,10 @@ class AccessCalls(ServiceCalls):
                 break
             request.page_token = page.next_page_token
         return AccessPolicy(
-            tuple(map(convert.from_principal, found.principals)),
-            tuple(map(convert.from_namespace, found.namespaces)),
-            tuple(map(convert.from_token, found.tokens)),
-            tuple(map(convert.from_binding, found.bindings)),
+            tuple(_convert.read(Principal, each) for each in found.principals),
+            tuple(_convert.read(NamespacePolicy, each) for each in found.namespaces),
+            tuple(_convert.read(Token, each) for each in found.tokens),
+            tuple(_convert.read(Binding, each) for each in found.bindings),
         )
 
     async def plan_access(self) -> AccessPolicy:
@@ -113,7 +116,9 @@ class AccessCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.access.PlanAccess, request, within=self.timeout
         )
-        return AccessPolicy(namespaces=tuple(map(convert.from_namespace, response.namespaces)))
+        return AccessPolicy(
+            namespaces=tuple(_convert.read(NamespacePolicy, each) for each in response.namespaces)
+        )
 
     async def create_token(
         self, principal: str, roles: Sequence[str] = (), *, expire_time: datetime | None = None
@@ -145,7 +150,7 @@ class AccessCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.access.RevokeToken, request, within=self.timeout
         )
-        return convert.from_token(response.token)
+        return _convert.read(Token, response.token)
 
     async def reactivate_tokens(
         self, tokens: Sequence[Token], *, validate_only: bool = False
@@ -181,7 +186,7 @@ class AccessCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.access.OpenSession, request, within=self.timeout
         )
-        return IssuedToken(convert.from_token(response.token), secret)
+        return IssuedToken(_convert.read(Token, response.token), secret)
 
     async def close_session(self) -> None:
         """Ends the session whose token this client uses."""
@@ -205,7 +210,7 @@ class AccessCalls(ServiceCalls):
             id_token=id_token, sha256=token_hash(secret).hex(), nonce_secret=nonce_secret
         )
         response = await self._pool.call(lambda s: s.access.SignIn, request, within=self.timeout)
-        found = convert.from_session(response.session)
+        found = _convert.read(SignInSession, response.session)
         token = Token(
             request.sha256, found.principal, found.expire_time, found.create_time, "active"
         )
@@ -221,7 +226,7 @@ class AccessCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.access.ListIssuers, request, within=self.timeout, node=node
         )
-        return list(map(convert.from_issuer, response.issuers))
+        return [_convert.read(Issuer, each) for each in response.issuers]
 
     async def list_sessions(self) -> AsyncIterator[SignInSession]:
         """Yields the active sessions of single sign-on. Needs the admin role."""
@@ -231,7 +236,7 @@ class AccessCalls(ServiceCalls):
                 lambda s: s.access.ListSessions, request, within=self.timeout
             )
             for each in page.sessions:
-                yield convert.from_session(each)
+                yield _convert.read(SignInSession, each)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -285,7 +290,7 @@ class AccessCalls(ServiceCalls):
             )
             for event in page.events:
                 request.after_sequence = event.sequence
-                yield convert.from_event(event)
+                yield _convert.read(AccessEvent, event)
             if not page.events:
                 if not follow:
                     return

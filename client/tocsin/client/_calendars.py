@@ -31,7 +31,7 @@ class CalendarCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.calendars.CreateCalendar, request, within=self.timeout
         )
-        return _convert.from_calendar(response.calendar)
+        return _convert.read(Calendar, response.calendar)
 
     async def apply_calendar(
         self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
@@ -61,7 +61,7 @@ class CalendarCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.calendars.UpdateCalendar, request, within=self.timeout
         )
-        return _convert.from_calendar_applied(response)
+        return _convert.read(CalendarApplied, response)
 
     async def get_calendar(self, name: str, *, stale_ok: bool = False) -> Calendar:
         """Returns a calendar, with the progress of its last change.
@@ -73,7 +73,7 @@ class CalendarCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.calendars.GetCalendar, request, within=self.timeout
         )
-        return _convert.from_calendar(response.calendar)
+        return _convert.read(Calendar, response.calendar)
 
     async def list_calendars(
         self, parent: str = "", *, stale_ok: bool = False
@@ -88,7 +88,7 @@ class CalendarCalls(ServiceCalls):
                 lambda s: s.calendars.ListCalendars, request, within=self.timeout
             )
             for calendar in page.calendars:
-                yield _convert.from_calendar(calendar)
+                yield _convert.read(Calendar, calendar)
             token = page.next_page_token
             if not token:
                 return
@@ -131,4 +131,4 @@ class CalendarCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.calendars.PreviewCalendar, request, within=self.timeout
         )
-        return _convert.from_calendar_preview(response)
+        return _convert.read(CalendarPreview, response)

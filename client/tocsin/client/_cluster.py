@@ -8,7 +8,6 @@ from datetime import datetime
 from pathlib import Path
 
 from tocsin import _convert
-from tocsin._convert.cluster import from_diagnostics, from_member
 from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.diagnostics import NodeDiagnostics
@@ -40,7 +39,7 @@ class ClusterCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.cluster.GetStatus, request, within=self.timeout, node=node_id
         )
-        return _convert.from_status(response)
+        return _convert.read(ClusterStatus, response)
 
     async def node_diagnostics(
         self, node_id: str, *, probe: bool = False, compare_states: bool = False
@@ -60,7 +59,7 @@ class ClusterCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.cluster.GetDiagnostics, request, within=self.timeout, node=node_id
         )
-        return from_diagnostics(response)
+        return _convert.read(NodeDiagnostics, response)
 
     def _require_known(self, node_id: str) -> None:
         if node_id not in self._pool.nodes:
@@ -73,7 +72,7 @@ class ClusterCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.cluster.ListMembers, request, within=self.timeout
         )
-        return [from_member(member) for member in response.members]
+        return [_convert.read(Member, member) for member in response.members]
 
     async def add_member(self, node_id: str, addresses: Mapping[str, str]) -> None:
         """Adds a learner, which the leader promotes when it is ready. Safe to repeat.
@@ -163,7 +162,7 @@ class ClusterCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.cluster.GetTzdata, cluster_pb2.GetTzdataRequest(), within=self.timeout
         )
-        return _convert.from_tzdata_status(response)
+        return _convert.read(TzdataStatus, response)
 
     async def plan_tzdata(self) -> AsyncIterator[TzdataPlan]:
         """Yields the fire times that the leader's release would move, in one or more pages.
@@ -177,7 +176,7 @@ class ClusterCalls(ServiceCalls):
             response = await self._pool.call(
                 lambda s: s.cluster.PreviewTzdata, request, within=self.timeout
             )
-            yield _convert.from_tzdata_plan(response)
+            yield _convert.read(TzdataPlan, response)
             token = response.next_page_token
             if not token:
                 return
@@ -192,4 +191,4 @@ class ClusterCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.cluster.ApplyTzdata, cluster_pb2.ApplyTzdataRequest(), within=self.timeout
         )
-        return _convert.from_tzdata_applied(response)
+        return _convert.read(TzdataApplied, response)

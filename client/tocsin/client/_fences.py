@@ -43,10 +43,10 @@ class FenceCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.fences.AdvanceFence, request, within=self.timeout
         )
-        return _convert.from_fence(response.fence)
+        return _convert.read(Fence, response.fence)
 
     async def get_fence(self, resource: str, *, stale_ok: bool = False) -> Fence:
         """Returns a resource's fence. Its `highest_token` is 0 if there is none."""
         request = fence_pb2.GetFenceRequest(resource=resource, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.fences.GetFence, request, within=self.timeout)
-        return _convert.from_fence(response.fence)
+        return _convert.read(Fence, response.fence)

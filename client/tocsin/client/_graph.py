@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from tocsin import _convert
 from tocsin._convert import timestamp
-from tocsin._convert.graph import from_graph
 from tocsin.client._base import ServiceCalls
 from tocsin.graph import JobGraph
 from tocsin.v1 import overview_pb2
@@ -46,4 +46,4 @@ class GraphCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.overview.GetJobGraph, request, within=self.timeout
         )
-        return from_graph(response.graph)
+        return _convert.read(JobGraph, response.graph)

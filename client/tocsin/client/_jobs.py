@@ -550,7 +550,7 @@ class JobCalls(RunCalls):
         response = await self._pool.call(
             lambda s: s.jobs.PreviewFireTimes, request, within=self.timeout
         )
-        return _convert.from_preview(response)
+        return _convert.read(Preview, response)
 
     async def list_occurrences(
         self,
@@ -578,7 +578,7 @@ class JobCalls(RunCalls):
             page = await self._pool.call(
                 lambda s: s.jobs.ListOccurrences, request, within=self.timeout
             )
-            ranges.extend(_convert.from_range(item) for item in page.ranges)
+            ranges.extend(_convert.read(OccurrenceRange, item) for item in page.ranges)
             if not page.next_page_token:
                 return ranges
             request.page_token = page.next_page_token
@@ -611,7 +611,7 @@ class JobCalls(RunCalls):
         while True:
             page = await self._pool.call(lambda s: s.jobs.AuditJobs, request, within=self.timeout)
             for item in page.audits:
-                part = _convert.from_audit(item)
+                part = _convert.read(JobAudit, item)
                 before = audits.get(part.name)
                 audits[part.name] = part if before is None else _joined(before, part)
             if not page.next_page_token:
@@ -647,7 +647,7 @@ class JobCalls(RunCalls):
         response = await self._pool.call(
             lambda s: s.jobs.ExplainOccurrence, request, within=self.timeout
         )
-        return [_convert.from_explanation(item) for item in response.explanations]
+        return [_convert.read(Explanation, item) for item in response.explanations]
 
     async def backfill(
         self,
@@ -699,7 +699,7 @@ class JobCalls(RunCalls):
             request.to_time.CopyFrom(_convert.timestamp(to_time))
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.BackfillJob, request, within=self.timeout)
-        return _convert.from_backfill(response.backfill)
+        return _convert.read(Backfill, response.backfill)
 
     async def get_backfill(self, name: str, *, stale_ok: bool = False) -> Backfill | None:
         """Returns the progress of a job's latest backfill, or None if there was no recent one.
@@ -709,7 +709,7 @@ class JobCalls(RunCalls):
         """
         request = job_pb2.GetBackfillRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetBackfill, request, within=self.timeout)
-        return _convert.from_backfill(response.backfill) if response.HasField("backfill") else None
+        return _convert.read_optional(Backfill, response, "backfill")
 
     async def cancel_backfill(self, name: str, *, request_id: str | None = None) -> Backfill | None:
         """Stops the active backfill and cancels its pending runs. Running attempts continue.
@@ -724,7 +724,7 @@ class JobCalls(RunCalls):
         response = await self._pool.call(
             lambda s: s.jobs.CancelBackfill, request, within=self.timeout
         )
-        return _convert.from_backfill(response.backfill) if response.HasField("backfill") else None
+        return _convert.read_optional(Backfill, response, "backfill")
 
 
 def _with_expression(job: Job, expr: str) -> tuple[Schedule, ...]:

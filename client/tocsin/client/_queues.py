@@ -42,7 +42,7 @@ class QueueCalls(ServiceCalls):
                 lambda s: s.queues.ListQueues, request, within=self.timeout
             )
             for queue in page.queues:
-                yield _convert.from_queue(queue)
+                yield _convert.read(Queue, queue)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -55,7 +55,7 @@ class QueueCalls(ServiceCalls):
             kind=_convert.to_queue_kind(kind), name=name, stale_ok=stale_ok
         )
         response = await self._pool.call(lambda s: s.queues.GetQueue, request, within=self.timeout)
-        return _convert.from_queue(response.queue)
+        return _convert.read(Queue, response.queue)
 
     async def set_queue(
         self, queue: Queue, *, request_id: str | None = None, validate_only: bool = False
@@ -80,7 +80,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.UpdateQueue, request, within=self.timeout
         )
-        return _convert.from_queue(response.queue)
+        return _convert.read(Queue, response.queue)
 
     async def pause_queue(
         self,
@@ -115,7 +115,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.PauseQueue, request, within=self.timeout
         )
-        return _convert.from_queue(response.queue)
+        return _convert.read(Queue, response.queue)
 
     async def resume_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, request_id: str | None = None
@@ -129,7 +129,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.ResumeQueue, request, within=self.timeout
         )
-        return _convert.from_queue(response.queue)
+        return _convert.read(Queue, response.queue)
 
     async def delete_queue(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
-from tocsin._convert.shard import from_move, from_shard
+from tocsin import _convert
 from tocsin.client._base import ServiceCalls
 from tocsin.errors import DeadlineExceeded, NotFound, Unavailable, WaitTimeout
 from tocsin.shards import Move, MoveState, Shard, ShardState
@@ -26,7 +26,7 @@ class ShardCalls(ServiceCalls):
         """
         request = shard_pb2.ListShardsRequest()
         found = await self._pool.call(lambda s: s.shards.ListShards, request, within=self.timeout)
-        return [from_shard(shard) for shard in found.shards]
+        return [_convert.read(Shard, shard) for shard in found.shards]
 
     async def locate_namespaces(self, namespaces: Iterable[str]) -> dict[str, int]:
         """Returns the shard of each known namespace in which the caller has a role."""
@@ -59,7 +59,7 @@ class ShardCalls(ServiceCalls):
             # The first shard restarts each node, and a sole node answers nothing meanwhile.
             within = max(self.timeout, deadline_s - loop.time()) if request.id else self.timeout
             added = await self._pool.call(lambda s: s.shards.AddShard, request, within=within)
-            shard = from_shard(added.shard)
+            shard = _convert.read(Shard, added.shard)
             if shard.state is not ShardState.FOUNDING or loop.time() >= deadline_s:
                 return shard
             request.id = shard.id
@@ -108,7 +108,7 @@ class ShardCalls(ServiceCalls):
         started = await self._pool.call(
             lambda s: s.shards.MoveNamespaces, request, within=self.timeout
         )
-        return from_move(started.move)
+        return _convert.read(Move, started.move)
 
     async def wait_for_move(
         self,
@@ -151,13 +151,13 @@ class ShardCalls(ServiceCalls):
     async def _moves(self, move_id: int) -> list[Move]:
         request = shard_pb2.ListMovesRequest(id=move_id)
         found = await self._pool.call(lambda s: s.shards.ListMoves, request, within=self.timeout)
-        return [from_move(move) for move in found.moves]
+        return [_convert.read(Move, move) for move in found.moves]
 
     async def abort_move(self, move_id: int) -> Move:
         """Asks for a move to be given up. It completes anyway if the source has released it."""
         request = shard_pb2.AbortMoveRequest(id=move_id)
         found = await self._pool.call(lambda s: s.shards.AbortMove, request, within=self.timeout)
-        return from_move(found.move)
+        return _convert.read(Move, found.move)
 
     async def plan_balance(
         self, *, empty_shards: Iterable[int] = (), allow_older_workers: bool = False
@@ -172,7 +172,7 @@ class ShardCalls(ServiceCalls):
             empty_shards=empty_shards, allow_older_workers=allow_older_workers
         )
         plan = await self._pool.call(lambda s: s.shards.PlanBalance, request, within=self.timeout)
-        return [from_move(move) for move in plan.moves]
+        return [_convert.read(Move, move) for move in plan.moves]
 
 
 def _names(namespaces: Iterable[str]) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tocsin._convert.stalls import from_group
+from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.client._base import ServiceCalls
 from tocsin.diagnostics import StallGroup
@@ -28,7 +28,7 @@ class StallCalls(ServiceCalls):
         for _ in range(SCAN_TRIES):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
             if found.HasField("scan_time"):
-                return [from_group(group) for group in found.groups]
+                return [_convert.read(StallGroup, group) for group in found.groups]
         raise Unavailable("the node is still looking for stalled jobs; try again")
 
     async def move_runs(self, name: str) -> int:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from datetime import timedelta
 
+from tocsin import _convert
 from tocsin._convert.common import wire_duration
-from tocsin._convert.usage import from_demand, from_usage
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.errors import InvalidArgument
 from tocsin.schedule import duration
@@ -35,7 +35,7 @@ class UsageCalls(ServiceCalls):
         while True:
             page = await self._pool.call(lambda s: s.usage.ListUsage, request, within=self.timeout)
             for usage in page.namespaces:
-                yield from_usage(usage)
+                yield _convert.read(NamespaceUsage, usage)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -51,7 +51,7 @@ class UsageCalls(ServiceCalls):
             parent=_required(namespace, "namespace"), stale_ok=stale_ok
         )
         page = await self._pool.call(lambda s: s.usage.ListUsage, request, within=self.timeout)
-        return from_usage(page.namespaces[0])
+        return _convert.read(NamespaceUsage, page.namespaces[0])
 
     async def list_demand(
         self, *, lookahead: timedelta | str = "5m", stale_ok: bool = False
@@ -69,7 +69,7 @@ class UsageCalls(ServiceCalls):
         while True:
             page = await self._pool.call(lambda s: s.usage.ListDemand, request, within=self.timeout)
             for demand in page.queues:
-                yield from_demand(demand)
+                yield _convert.read(QueueDemand, demand)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -90,7 +90,7 @@ class UsageCalls(ServiceCalls):
             stale_ok=stale_ok,
         )
         page = await self._pool.call(lambda s: s.usage.ListDemand, request, within=self.timeout)
-        return from_demand(page.queues[0])
+        return _convert.read(QueueDemand, page.queues[0])
 
 
 def _required(name: str, field: str) -> str:

@@ -31,7 +31,7 @@ class WorkerCalls(ServiceCalls):
             page = await self._pool.call(
                 lambda s: s.workers.ListWorkers, request, within=self.timeout
             )
-            workers.extend(map(_convert.from_worker, page.workers))
+            workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
             if not page.next_page_token:
                 return workers
             request.page_token = page.next_page_token
@@ -49,7 +49,7 @@ class WorkerCalls(ServiceCalls):
             page = await self._pool.call(
                 lambda s: s.workers.ListHosts, request, within=self.timeout
             )
-            hosts.extend(map(_convert.from_host, page.hosts))
+            hosts.extend(_convert.read(Host, each) for each in page.hosts)
             if not page.next_page_token:
                 return hosts
             request.page_token = page.next_page_token
@@ -110,4 +110,4 @@ class WorkerCalls(ServiceCalls):
             if error.may_have_taken_effect:
                 return []
             raise
-        return [_convert.from_worker(worker) for worker in response.workers]
+        return [_convert.read(WorkerInfo, worker) for worker in response.workers]

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from datetime import UTC
 
 from tocsin import _convert
+from tocsin.types import Event
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Lease
 
@@ -25,7 +26,7 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "part_index": lambda item: item.part_index,
     "part_count": lambda item: item.part_count,
     "host": lambda item: item.host,
-    "event": _convert.optional_event,
+    "event": lambda item: _convert.read_optional(Event, item, "event"),
     "trigger_traceparent": lambda item: item.traceparent,
     "span_traceparent": lambda item: "",  # set when the span starts
     "tracestate": lambda item: item.tracestate,
