@@ -8,7 +8,7 @@ from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, utc_name
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store import deferred
+from tocsin_node.core.store import sorted_ints
 from tocsin_node.planning import backfill
 
 
@@ -53,8 +53,8 @@ def test_a_read_with_a_later_clock_changes_no_decision(schema):
 @pytest.mark.parametrize("seed", range(3))
 def test_delayed_runs_are_counted_for_any_time_in_any_order(seed, monkeypatch):
     print("seed", seed)
-    monkeypatch.setattr(deferred, "CHUNK_MAX", 4)
-    rng, counted, times = random.Random(seed), deferred.Deferred(), []
+    monkeypatch.setattr(sorted_ints, "CHUNK_SIZE", 2)
+    rng, counted, times = random.Random(seed), sorted_ints.SortedInts(), []
     for _ in range(1_000):
         if times and rng.random() < 0.48:
             counted.remove(times.pop(rng.randrange(len(times))))
@@ -62,7 +62,7 @@ def test_delayed_runs_are_counted_for_any_time_in_any_order(seed, monkeypatch):
             times.append(rng.randrange(15))
             counted.add(times[-1])
         now_ms = rng.randrange(-1, 16)
-        assert counted.count(now_ms) == sum(due_ms > now_ms for due_ms in times)
+        assert counted.count_above(now_ms) == sum(due_ms > now_ms for due_ms in times)
 
 
 @pytest.mark.parametrize("schema", [6, 7])

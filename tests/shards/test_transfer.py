@@ -32,7 +32,7 @@ from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules import capacity
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store import buckets
+from tocsin_node.core.store import buckets, sorted_ints
 from tocsin_node.core.transfer import exporting, installing, purging
 from tocsin_node.replica import Changes
 
@@ -416,7 +416,7 @@ def test_a_watch_that_resumes_on_the_target_learns_of_the_sources_evictions():
 
 
 def test_buckets_stay_in_order_whatever_the_order_of_their_keys(monkeypatch):
-    monkeypatch.setattr(buckets, "CHUNK_KEYS", 2)
+    monkeypatch.setattr(sorted_ints, "CHUNK_SIZE", 2)
     stored = buckets.Buckets()
     for step in range(200):
         key = step * 37 % 61

@@ -15,8 +15,8 @@ import msgspec
 from tocsin_node.core.model import Scope, ScopeKind
 from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
-from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.sorted_ints import SortedInts
 
 OrderedSet = dict[str, None]
 # An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
@@ -47,12 +47,13 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0
-    deferred: Deferred | None = None  # counts some of `pending`
+    deferred: SortedInts | None = None  # due times of the delayed triggers in `pending`
     children: RunIndex | None = None  # the job's children, which are in none of the sets above
 
     def queued(self, now_ms: int) -> int:
         """The number of pending runs, without those that were triggered for a later time."""
-        return len(self.pending) - (0 if self.deferred is None else self.deferred.count(now_ms))
+        later = 0 if self.deferred is None else self.deferred.count_above(now_ms)
+        return len(self.pending) - later
 
     @property
     def scope(self) -> Scope:

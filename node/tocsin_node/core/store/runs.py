@@ -13,11 +13,11 @@ from tocsin_node.core.model import (
     ScopeKind,
 )
 from tocsin_node.core.store.counters import key_name, key_scope
-from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
+from tocsin_node.core.store.sorted_ints import SortedInts
 from tocsin_node.core.store.state import State
 
 _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
@@ -139,7 +139,7 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
             own.shuffled = True
         own.scheduled = added(own.scheduled, name) if own.scheduled else alone
     elif origin.is_deferred:
-        own.deferred = own.deferred or Deferred()
+        own.deferred = own.deferred or SortedInts()
         own.deferred.add(origin.due_time_ms)
 
 
