@@ -49,6 +49,7 @@ def play(seed, *, checks=CHECKS, script=None, verbose=False):
 class Simulation:
     package = "tests.scheduler_sim"  # replays a seed
     history_type = History
+    expected_errors = ("alarm:",)  # in the log; `NoAlarm` judges these
 
     def __init__(self, seed, checks, verbose):
         self.seed = seed
@@ -231,8 +232,8 @@ def _logging_to(sim):
         def emit(self, record):
             if sim.verbose:
                 print(f"{sim.world.now:8.3f}     {record.name}: {record.getMessage()}")
-            is_alarm = str(record.msg).startswith("alarm:")  # `NoAlarm` judges these
-            if record.levelno >= logging.ERROR and not is_alarm:
+            is_expected = str(record.msg).startswith(sim.expected_errors)
+            if record.levelno >= logging.ERROR and not is_expected:
                 sim.fail(f"logged: {record.getMessage()}", record.exc_info and record.exc_info[1])
 
     handler = Handler()
