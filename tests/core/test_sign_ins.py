@@ -7,8 +7,9 @@ from tocsin_node.core import command as c
 from tocsin_node.core.access import GROUP, Actor, Binding, BoundRoles, SignInSession
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import access, sign_ins
+from tocsin_node.core.rules import access, capacity
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store import sign_ins
 
 OPS = Binding("ops", "corp", ((GROUP, "ops"),), ("admin",))
 
@@ -48,6 +49,22 @@ def test_sessions_are_bounded_expire_and_leave_no_principal(monkeypatch):
 
     monkeypatch.setattr(sign_ins, "SESSIONS_MAX", 2)
     assert m.refused(signing_in(m, 202, "oidc:c")) is Reason.QUOTA_EXCEEDED
+
+
+def test_the_sessions_of_one_binding_do_not_lock_out_another(monkeypatch):
+    monkeypatch.setattr(sign_ins, "SESSIONS_MAX", 4)
+    m = bound()
+    m.done(c.UseSchema(7))
+    m.done(c.ApplyAccess(m.request(), bindings=(replace(OPS, name="web"),)))
+    for number in range(4):
+        m.done(signing_in(m, number, f"oidc:{number}"))
+    assert m.refused(signing_in(m, 4, "oidc:4")) is Reason.QUOTA_EXCEEDED
+    assert list(capacity.alarms(restore(snapshot(m.state)))) == [
+        "the limit on sign-in sessions is reached; binding ops holds the most"
+    ]
+    other = signing_in(m, 5)
+    roles = BoundRoles("web", m.state.access.sign_ins.bindings["web"].revision, OPS.roles)
+    m.done(replace(other, session=replace(other.session, bound=(roles,))))
 
 
 def test_a_binding_that_changes_on_the_way_gives_no_session():

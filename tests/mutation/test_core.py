@@ -366,7 +366,7 @@ MUTATIONS = (
     # -- limits
     Mutation(
         "one more is held than a limit allows",
-        limits.refused_by,
+        limits._first_limit,
         "counter.held >= most",
         "counter.held > most",
     ),
@@ -506,7 +506,7 @@ MUTATIONS = (
     Mutation(
         "a run overlaps one that forbids it",
         lease.excluded_by,
-        "may_overlap(state, state.runs[name])",
+        "holds.may_overlap(state.runs[name])",
         "True",
     ),
     Mutation("too many runs are kept", runs._after_end, "retain(state, own)", "pass"),

@@ -42,7 +42,7 @@ from tocsin_node.core.model import (
     ScopeLimits,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import lease
+from tocsin_node.core.rules import holds, lease
 from tocsin_node.core.rules.runs import DEADLINE, LAPSED
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
@@ -804,7 +804,7 @@ class World:
             if run.state in (RunState.LEASED, RunState.RETRY_WAIT):
                 active.setdefault(run.job, []).append(run)
         for job, together in active.items():
-            exclusive = [run for run in together if not lease.may_overlap(self.state, run)]
+            exclusive = [run for run in together if not holds.may_overlap(run)]
             assert len(together) == 1 or not exclusive, f"{job}: {together} are active together"
         for name in self.state.changed_runs:
             if name not in self.state.runs:

@@ -255,10 +255,20 @@ class ChildrenMakeTheirParent(Check):
         ]
         assert all(each.end_index for each in children), f"{run.name} ended before a child"
         succeeded = sum(each.state is RunState.SUCCEEDED for each in children)
-        assert succeeded == family.succeeded, f"{run.name} miscounts its children"
+        covered = sum(self._was_covered(each) for each in children)
+        assert succeeded <= family.succeeded <= succeeded + covered, f"{run.name} miscounts"
+        succeeded = family.succeeded
         if run.state is RunState.SUCCEEDED:
             needed = max(1, family.count - run.template.fan_out.tolerate)
             assert succeeded >= needed, f"{run.name} succeeded with {succeeded} children"
+
+    def _was_covered(self, run):
+        """Whether a child was coalesced, and a later one on its host succeeded for its time."""
+        return run.reason.startswith("coalesced") and any(
+            (other.job, other.part_name, other.state) == (run.job, run.part_name, "SUCCEEDED")
+            and (other.covers_from_ms or 0) <= run.nominal_time_ms < (other.nominal_time_ms or 0)
+            for other in self.history.state.runs.values()
+        )
 
     def awaited(self):
         state = self.history.state
@@ -266,6 +276,7 @@ class ChildrenMakeTheirParent(Check):
             f"{run.name} has outlived its last child"
             for run in map(state.runs.get, state.families.started)
             if not run.stage.family.unfinished
+            and not (any(run.stage.family.covered) and state.families.lanes)
         ]
 
 

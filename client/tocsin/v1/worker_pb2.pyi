@@ -460,6 +460,7 @@ class Welcome(_message.Message):
     SHARD_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     RELAYED_FIELD_NUMBER: _builtins.int
+    HOST_REFUSAL_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -480,6 +481,10 @@ class Welcome(_message.Message):
     """The shard that this node leads. Its terms, tokens and incarnation are its own."""
     relayed: _builtins.bool
     """The stream may pass through another process. Set only if Hello sets `reads_shards`."""
+    host_refusal: _builtins.str
+    """Why the roster has no room for `Hello.host`; empty if it has. The worker then gets no `each_host`
+    runs, and is redirected when there is room.
+    """
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """The longest allowed time between heartbeats."""
@@ -511,10 +516,11 @@ class Welcome(_message.Message):
         shard: _builtins.int = ...,
         shards: Global___Shards | None = ...,
         relayed: _builtins.bool = ...,
+        host_refusal: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

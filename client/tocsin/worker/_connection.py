@@ -107,6 +107,12 @@ class Connection:
         self._welcomed = True
         self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
+        if first.welcome.host_refusal:
+            log.warning(
+                "%s; this worker takes no each_host runs until there is room. An admin can remove "
+                "unused hosts with: tocsin host remove NAME",
+                first.welcome.host_refusal,
+            )
         self.frame_time = self._clock()
         if self._pool.leader is None and not (self._is_pinned and self._relayed_to):
             self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node], stream.node)

@@ -524,6 +524,9 @@ class Family(Record, frozen=True):
     failed: int = 0
     cancelled: int = 0
     problem: str = ""  # of the first child that failed, or else was cancelled
+    # One bit for each host whose child was coalesced into a later one that has not ended.
+    covered: Annotated[bytes, Since(7)] = b""
+    is_passed: Annotated[bool, Since(7)] = False  # a trigger started ahead of it during a hold
 
 
 class Missed(Record, frozen=True):

@@ -98,6 +98,8 @@ RESOURCES = (
 )
 
 # These have no quota, and usage reports leave them out.
+HOSTS = Resource("hosts", "hosts", _REFUSE)
+SIGN_IN_SESSIONS = Resource("sign_in_sessions", "sign-in sessions", _REFUSE)
 TRIGGER_STREAMS = Resource("trigger_streams", "trigger streams", _REFUSE, replicated=False)
 WORKER_SESSIONS = Resource("worker_sessions", "worker sessions", _REFUSE, replicated=False)
 RELAYED_STREAMS = Resource("relayed_streams", "relayed streams", _REFUSE, replicated=False)
@@ -114,6 +116,12 @@ def room(*, limit: int, total: int, held: int) -> int:
         held: the usage of this namespace.
     """
     return max(0, (limit if is_large(limit=limit, held=held) else ceiling(limit)) - total)
+
+
+def step_room(*, limit: int, total: int, held: int) -> int:
+    """As `room`, for many items at once. Beyond the limit, a namespace grows only to a tenth."""
+    to_tenth = -(-limit // 10) - held
+    return max(0, limit - total, min(to_tenth, ceiling(limit) - total))
 
 
 def is_large(*, limit: int, held: int) -> bool:
@@ -143,9 +151,7 @@ def full_alarm(resource: Resource, held: Mapping[str, int]) -> str:
     """The alarm for a full refusing resource. It omits the usage, so that its text is stable."""
     setting = f" (limits.{resource.setting})" if resource.setting else ""
     how = "at least 98 % used" if resource.in_bytes else "reached"
-    return (
-        f"the limit on {resource.label}{setting} is {how}; namespace {largest(held)} holds the most"
-    )
+    return f"the limit on {resource.label}{setting} is {how}; {named(largest(held))} holds the most"
 
 
 class Holdings(dict[str, int]):
@@ -185,19 +191,22 @@ class LocalLimit:
         held = self.held[holder]
         if quota and held + amount > quota:
             most = self.resource.amount(quota)
-            return f"{_named(holder)} has reached its limit of {most} on this node"
+            return f"{named(holder)} has reached its limit of {most} on this node"
         if amount > room(limit=self.limit, total=self.held.total, held=held):
-            return f"{self._at_limit()}, and {_named(holder)} holds {held} of them"
+            return f"{self._at_limit()}, and {named(holder)} holds {held} of them"
         return ""
 
     def alarm(self) -> str:
-        return f"{self._at_limit()}; {_named(largest(self.held))} holds the most"
+        return f"{self._at_limit()}; {named(largest(self.held))} holds the most"
 
     def _at_limit(self) -> str:
         return f"this node is at its limit of {self.resource.amount(self.limit)}"
 
 
-def _named(holder: str) -> str:
+def named(holder: str) -> str:
+    """A holder for messages. It is a namespace, `@principal`, or a phrase such as `queue web`."""
     if holder == "@":
         return "the group of callers that name no namespace"
-    return f"principal {holder[1:]}" if holder.startswith("@") else f"namespace {holder}"
+    if holder.startswith("@"):
+        return f"principal {holder[1:]}"
+    return holder if " " in holder else f"namespace {holder}"

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import logging
 import secrets
+from collections.abc import Iterator
 
 from msgspec.structs import asdict
 
 from tocsin_node.core.command import SetByteLimits
 from tocsin_node.core.model import ByteLimits
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules import capacity, dependants, notifications
 from tocsin_node.core.rules.eviction import has_excess_output
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
@@ -58,7 +60,7 @@ class ByteLimitKeeper(LeaderLoop):
         self._replica = replica
         self._schema = replica.state.schema
         replica.subscribe(self._on_changes)
-        replica.alarms.add("limits", lambda: capacity.alarms(replica.state), leader_only=True)
+        replica.alarms.add("limits", lambda: limit_alarms(replica.state), leader_only=True)
 
     def _on_changes(self, changes: Changes) -> None:
         if changes.state.schema != self._schema or has_excess_output(changes.state):
@@ -76,3 +78,13 @@ class ByteLimitKeeper(LeaderLoop):
             for warning in limit_warnings(replica):
                 log.warning("%s", warning)
             await self._wake.wait(None)
+
+
+def limit_alarms(state: State) -> Iterator[str]:
+    """The alarms of all replicated limits that namespaces share."""
+    yield from capacity.alarms(state)
+    for followers, limit, label in (
+        (state.dependants, dependants.DEPENDANTS_MAX, "dependent jobs"),
+        (state.subscriptions, notifications.SUBSCRIPTIONS_MAX, "subscriptions"),
+    ):
+        yield from capacity.follower_alarms(followers, limit, label)

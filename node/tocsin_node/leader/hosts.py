@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
 from tocsin_node.core.model import Overlap, Run, RunState
-from tocsin_node.core.rules import halts, hosts
+from tocsin_node.core.rules import halts, holds, hosts
 from tocsin_node.core.rules.children import HOST_ABSENT
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
 from tocsin_node.core.store.state import State
@@ -21,6 +22,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 GRACE_MS = 5_000  # without a session, as after an election, before a host is absent
 PAUSE_MS = 50  # after a pass, so that a burst of changes costs one more
 BATCH_MAX = 250
+REJOINS_MAX = 20  # per pass; all refused workers compete for the same room
 
 log = logging.getLogger(__name__)
 
@@ -60,11 +62,14 @@ class Hosts(LeaderLoop):
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is None or not changes.state.families.lanes:
             return
-        if any(run.origin.child and run.origin.child.host for run in changes.waiting):
+        if changes.edited or any(
+            run.origin.child and run.origin.child.host for run in changes.waiting
+        ):
             self._wake.set()
 
     async def _pass(self) -> None:
         state, clock = self._replica.state, self._replica.clock
+        self._admit_refused()
         if not (state.roster.hosts or state.families.lanes or self._sessions.by_host):
             self.next_ms = None
             await self._wake.wait(None)
@@ -81,6 +86,18 @@ class Hosts(LeaderLoop):
 
     def _expect(self, time_ms: int) -> None:
         self.next_ms = min(time_ms, self.next_ms or time_ms)
+
+    def _admit_refused(self) -> None:
+        """Makes workers that a full roster refused reconnect, a few at a time, once it has room."""
+        state = self._replica.state
+        admitted = (
+            session
+            for session in self._sessions
+            if session.refused_join and hosts.cannot_join(state, session.refused_join) is None
+        )
+        for session in list(islice(admitted, REJOINS_MAX)):
+            self._sessions.detach(session)
+            session.stream.redirect()
 
     def _check_sessions(self) -> None:
         """Makes a worker reconnect and join again, unless the roster has it as present."""
@@ -148,6 +165,8 @@ class Hosts(LeaderLoop):
         lane.sort(key=lambda run: (run.nominal_time_ms or 0, run.create_index, run.name))
         queued = []  # scheduled, due and never started
         for run in lane:
+            if holds.is_held(self._replica.state, run):
+                continue  # the overlap policy applies to it after the resume
             if hosts.is_on_schedule(run) and run.state is RunState.PENDING and not run.last_token:
                 if run.ready_time_ms <= now_ms:
                     queued.append(run)

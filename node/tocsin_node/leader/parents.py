@@ -6,17 +6,58 @@ Everything follows from the replicated state, so a new leader continues where th
 from __future__ import annotations
 
 import asyncio
+import itertools
+from bisect import bisect_left, insort
 from collections.abc import Iterator
 
 from tocsin_node.core.command import AdvanceParent
 from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.result import Applied
-from tocsin_node.core.rules import lease, parents
+from tocsin_node.core.rules import holds, parents
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 COMMAND_COST = 5  # cost of one command, counted in children
+
+STARTS_MAX = parents.STEP // COMMAND_COST  # in one batch
+
+_Group = tuple[int, int]  # the job's version, and the log index of the hold that they may pass
+_Item = tuple[int, int, str]  # a time, a sequence number and a run
+
+
+class _Waiting:
+    """The waiting parents of each job, in groups that the same conditions keep from starting.
+
+    A group is sorted by time. If its first parent cannot start, none can, so the number of waiting
+    parents does not affect the cost of a check.
+    """
+
+    def __init__(self) -> None:
+        self.by_job: dict[str, dict[_Group, list[_Item]]] = {}
+        self._places: dict[str, tuple[_Group, _Item]] = {}  # by run
+        self._numbers = itertools.count()
+
+    def add(self, state: State, run: Run, now_ms: int) -> None:
+        known = self._places.get(run.name)
+        self.remove(run.name)
+        is_exempt = holds.is_holding(state, run.job) and not holds.is_held(state, run)
+        group = run.version, state.pauses[run.job].hold_index if is_exempt else 0
+        time_ms = run.ready_time_ms if run.ready_time_ms > now_ms else run.due_time_ms
+        item = time_ms, known[1][1] if known else next(self._numbers), run.name
+        insort(self.by_job.setdefault(run.job, {}).setdefault(group, []), item)
+        self._places[run.name] = group, item
+
+    def remove(self, name: str) -> None:
+        if (place := self._places.pop(name, None)) is not None:
+            (group, item), job = place, name.rpartition("/")[0]
+            groups = self.by_job[job]
+            del groups[group][bisect_left(groups[group], item)]
+            if not groups[group]:
+                del groups[group]
+            if not groups:
+                del self.by_job[job]
 
 
 class Parents(LeaderLoop):
@@ -27,33 +68,44 @@ class Parents(LeaderLoop):
         self._replica = replica
         self._inherited: Iterator[str] | None = None
         self._stepping: dict[str, None] = {}  # started parents that may have steps left
-        self._waiting: dict[str, int | None] = {}  # jobs with waiting parents; the next due time
-        self._changed: dict[str, None] = {}  # jobs in `_waiting` to recheck
+        self._waiting = _Waiting()
+        self._due: dict[str, int] = {}  # by job, when its next waiting parent is due
+        self._changed: dict[str, None] = {}  # jobs whose waiting parents must be checked
+        self._crowded: dict[str, None] = {}  # jobs that any entry may make room for
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
         state = self._replica.state
         self._inherited = iter(list(state.waiting))
-        self._stepping, self._waiting, self._changed = dict(state.families.started), {}, {}
+        self._stepping, self._waiting = dict(state.families.started), _Waiting()
+        self._due, self._changed, self._crowded = {}, {}, {}
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is None:
             return
         for run in changes.waiting:
-            if run.template.fan_out is not None:
+            if run.template.fan_out is not None or run.job in self._waiting.by_job:
                 self._watch(run)
         self._stepping.update(dict.fromkeys(changes.started))
-        if waiting := self._waiting:
+        if waiting := self._waiting.by_job:
+            for name in (*changes.started, *changes.over):
+                self._waiting.remove(name)
             # An ended run, a resume or a queue grant may let a parent start.
             jobs = [*changes.jobs, *(name.rpartition("/")[0] for name in changes.over)]
             affected = waiting if changes.gates else filter(waiting.__contains__, jobs)
             self._changed.update(dict.fromkeys(affected))
-        if self._stepping or self._changed:
+        if self._stepping or self._changed or self._crowded:
             self._wake.set()
 
     def _watch(self, run: Run | None) -> None:
-        if run is not None and run.is_parent:
-            self._waiting.setdefault(run.job, None)
+        if run is None:
+            return
+        if run.is_parent and run.state is RunState.PENDING and not run.awaits_needs:
+            self._waiting.add(self._replica.state, run, self._replica.clock.now_ms())
+        else:
+            self._waiting.remove(run.name)
+        # A child that waits for a retry no longer runs, so a trigger may pass its parent.
+        if run.job in self._waiting.by_job:
             self._changed[run.job] = None
 
     async def _pass(self) -> None:
@@ -79,12 +131,12 @@ class Parents(LeaderLoop):
 
     async def _sleep(self) -> None:
         clock = self._replica.clock
-        next_ms = min(filter(None, self._waiting.values()), default=None)
+        next_ms = min(self._due.values(), default=None)
         await self._wake.wait(
             None if next_ms is None else max(1, min(next_ms - clock.now_ms(), SLEEP_MS_MAX))
         )
         if next_ms is not None and next_ms <= (now_ms := clock.now_ms()):
-            due = (job for job, at_ms in self._waiting.items() if at_ms and at_ms <= now_ms)
+            due = (job for job, at_ms in self._due.items() if at_ms <= now_ms)
             self._changed.update(dict.fromkeys(due))
 
     def _candidates(self) -> Iterator[tuple[str, int] | None]:
@@ -93,11 +145,15 @@ class Parents(LeaderLoop):
         What is yielded stays listed, last in its table, until a later pass finds nothing to do.
         """
         state = self._replica.state
+        for job in list(self._crowded):
+            if job not in state.run_indexes or not parents.is_crowded(state, job):
+                del self._crowded[job]
+                self._changed[job] = None
+            yield None
         for job in list(self._changed):
             del self._changed[job]
-            if state.moves.halts(job):
-                self._waiting.pop(job, None)
-            elif job in self._waiting:
+            self._due.pop(job, None)
+            if not state.moves.halts(job):
                 yield from self._startable(job)
         for name in list(self._stepping):
             del self._stepping[name]
@@ -112,26 +168,26 @@ class Parents(LeaderLoop):
 
     def _startable(self, job: str) -> Iterator[tuple[str, int] | None]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        own = state.run_indexes.get(job)
-        self._waiting[job], is_waiting = None, False
-        if own is not None and own.held and own.pending:
-            active = state.runs[next(iter(own.active))]
-            if not lease.may_overlap(state, active) or own.held >= parents.STARTED_MAX:
-                return
-        for name in list(state.pending.get(job, ())):
-            run = state.runs.get(name)
-            if run is not None and run.is_parent and run.state is RunState.PENDING:
-                is_waiting = True
-                if (at_ms := run.ready_time_ms) > now_ms:
-                    self._waiting[job] = min(at_ms, self._waiting[job] or at_ms)
-                elif parents.cannot_start(state, run, now_ms) is None:
+        groups = self._waiting.by_job.get(job, {}).values()
+        for items in sorted(group[:STARTS_MAX] for group in groups):
+            for _, _, name in items:
+                run = state.runs.get(name)
+                if run is None or run.state is not RunState.PENDING:
+                    self._waiting.remove(name)
                     self._changed[job] = None
-                    yield name, self._first_step_cost(run)
-                    if not lease.may_overlap(state, run) or (own is not None and own.max_held):
-                        return
+                    continue
+                if (at_ms := run.ready_time_ms) > now_ms:
+                    self._due[job] = min(at_ms, self._due.get(job, at_ms))
+                    break
+                if parents.cannot_start(state, run, now_ms) is not None:
+                    if parents.is_crowded(state, job):
+                        self._crowded[job] = None
+                    break
+                self._changed[job], most = None, state.run_indexes[job].max_held
+                yield name, self._first_step_cost(run)
+                if most or not holds.may_overlap(run):
+                    return
             yield None
-        if not is_waiting and job not in self._changed:
-            del self._waiting[job]
 
     def _first_step_cost(self, run: Run) -> int:
         fan_out, roster = run.template.fan_out, self._replica.state.roster

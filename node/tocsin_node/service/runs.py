@@ -693,8 +693,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "skipped; trigger its job instead",
         Reason.RUN_IS_CHILD: f"run {name} is a child; retry {name.partition('@')[0]}, which "
         "repeats only the children that did not succeed",
-        Reason.PARTS_CHANGED: f"run {name} has other parts than its job has now; retry it with "
-        "its own definition, or run the job again",
+        Reason.PARTS_CHANGED: f"run {name} has parts or hosts that its job no longer has; retry "
+        "it with its own definition, or run the job again",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
         "count; retry it with its job's current definition",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import filterfalse
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -11,8 +11,10 @@ from typing import Any, NamedTuple
 from tocsin_node.core import shares
 from tocsin_node.core.model import Job, WideKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import hosts
 from tocsin_node.core.shares import Resource
 from tocsin_node.core.store import access as access_store
+from tocsin_node.core.store import sign_ins as sign_in_store
 from tocsin_node.core.store.state import State
 
 CALENDARS_MAX = 10_000
@@ -91,6 +93,16 @@ _METERS = {
     ),
     shares.BACKFILLS: _Meter(
         lambda state: BACKFILLS_MAX, lambda state: _backfills(state).total(), _backfills
+    ),
+    shares.HOSTS: _Meter(
+        lambda state: hosts.ROSTER_MAX,
+        lambda state: len(state.roster.hosts),
+        lambda state: state.roster.held,
+    ),
+    shares.SIGN_IN_SESSIONS: _Meter(
+        lambda state: sign_in_store.SESSIONS_MAX,
+        lambda state: len(state.access.sign_ins.sessions),
+        lambda state: state.access.sign_ins.held,
     ),
     shares.FINISHED_RUNS: _Meter(
         lambda state: state.limits.finished_runs,
@@ -179,6 +191,18 @@ def room(state: State, resource: Resource, namespace: str) -> int:
     return shares.room(limit=limit, total=total, held=meter.held(state)[namespace])
 
 
+def room_for_children(state: State, namespace: str) -> int:
+    """How many children a namespace may add in one step, within its quota."""
+    own, free = (
+        share(state, shares.PENDING_RUNS, namespace),
+        room(state, shares.PENDING_RUNS, namespace),
+    )
+    if state.schema >= 7 and own.limit:
+        total = counted_pending(state)
+        free = min(free, shares.step_room(limit=own.limit, total=total, held=own.held))
+    return min(free, own.quota - own.held) if own.quota else free
+
+
 def counted_pending(state: State) -> int:
     """The pending runs that count toward the ceiling.
 
@@ -189,7 +213,8 @@ def counted_pending(state: State) -> int:
     if total < shares.ceiling(limit) or state.schema < 6:
         return total
     held = holdings(state, shares.PENDING_RUNS)
-    if state.usage.most_pending[0] != state.index:  # one scan per entry, alike on every node
+    # One scan per entry. A read can fill the cache only for an index that is already applied.
+    if state.usage.most_pending[0] != state.index:
         state.usage.most_pending = state.index, shares.largest(held)
     return total - max(0, held[state.usage.most_pending[1]] - limit)
 
@@ -234,6 +259,15 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
         own = shares.size_text(held) if resource.in_bytes else f"{held} of them"
         message += f", and namespace {namespace} holds {own}"
     return _rejected(state, resource, message, resource.setting or resource.name)
+
+
+def admits(state: State, limit: int, names: Collection[str], name: str) -> bool:
+    """Whether a job may join the dependants or subscriptions of another. Namespaces share them."""
+    if len(names) < limit or state.schema < 7:
+        return len(names) < limit
+    namespace = namespace_of(name)
+    held = sum(namespace_of(each) == namespace for each in names)
+    return shares.room(limit=limit, total=len(names), held=held) > 0
 
 
 def _rejected(state: State, resource: Resource, message: str, limit: str) -> Rejected:
@@ -344,5 +378,25 @@ def alarms(state: State) -> Iterator[str]:
         is_full = shares.is_full(resource, limit=meter.limit(state), total=meter.total(state))
         if is_full and resource.when_full is shares.WhenFull.REFUSE:
             yield shares.full_alarm(resource, meter.held(state))
+    yield from hosts.full_queues(state)
     if firing_room(state) <= 0:
         yield SUSPENDED
+
+
+def follower_alarms(
+    followers: Mapping[str, Collection[str]], limit: int, label: str
+) -> Iterator[str]:
+    """One alarm for each job or namespace whose followers are full, mostly with another team's.
+
+    Args:
+        followers: `State.dependants` or `State.subscriptions`.
+    """
+    if max(map(len, followers.values()), default=0) < limit:
+        return
+    for name in sorted(name for name, each in followers.items() if len(each) >= limit):
+        largest = shares.largest(Counter(map(namespace_of, followers[name])))
+        if largest != namespace_of(name):
+            yield (
+                f"the limit on {label} of {name or 'the cluster'} is reached; "
+                f"namespace {largest} holds the most"
+            )

@@ -1,22 +1,27 @@
 """What keeps a child from being granted, and what its end means for its parent.
 
-A parent never has a lease. It is LEASED from its start to the end of its last child, so it counts
+A parent never has a lease. It is LEASED from its start until every child has a result, so it counts
 as its job's active run. Children have a run index of their own, so the rules for occurrences,
 results and history never see them.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Family, JobSpec, Overlap, Run, RunState, changed
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import holds, hosts
 from tocsin_node.core.store.state import State
 
 CHILDREN_FAILED = "children-failed"  # error kinds, which begin the reason of a run
 NO_HOSTS = "no-hosts"
 HOST_ABSENT = "host-absent"
 REASON_CHARS_MAX = 300
+COVERED_MAX = 500  # started parents of one job, beyond which no more wait for a covering child
 
 _SUCCEEDED, _LEASED = RunState.SUCCEEDED, RunState.LEASED
 
@@ -37,13 +42,24 @@ def grant_refusal(state: State, run: Run) -> Rejected | None:
 
 
 def excluded_by(state: State, run: Run) -> str | None:
-    """The child of the same job on the same host that a child waits for."""
+    """The run that has passed a child's parent, or the child on its host that it waits for."""
+    if (name := passed_by(state, run)) is not None:
+        return name
     for other in _rivals(state, run):
-        if other.state is _LEASED or (
-            other.state is RunState.RETRY_WAIT and run.state is RunState.PENDING
-        ):
+        if other.state is _LEASED:
             return other.name
+        if other.state is RunState.RETRY_WAIT and run.state is RunState.PENDING:
+            is_set_aside = holds.is_held(state, other) or passed_by(state, other)
+            if state.schema < 7 or not is_set_aside:
+                return other.name
     return None
+
+
+def passed_by(state: State, run: Run) -> str | None:
+    """The run that a child waits for because it has passed the child's parent, if any."""
+    assert run.origin.child is not None, f"{run.name} is no child"
+    parent = state.runs[run.origin.child.parent]
+    return holds.passed_by(state, parent) if holds.is_passed(parent) else None
 
 
 def _rivals(state: State, run: Run) -> list[Run]:
@@ -67,74 +83,153 @@ def same_split(one: JobSpec, other: JobSpec) -> bool:
     return (one.fan_out.count, one.fan_out.names) == (other.fan_out.count, other.fan_out.names)
 
 
+def may_take(state: State, run: Run, spec: JobSpec) -> bool:
+    """Whether a child, or a parent that has been split, can finish under another definition."""
+    if not same_split(run.template, spec):
+        return False
+    if state.schema < 7 or not spec.is_each_host:
+        return True
+    return hosts.still_selected(state, _remaining_hosts(run), run.template, spec)
+
+
+def _remaining_hosts(run: Run) -> Iterator[str]:
+    if run.origin.child is not None:
+        yield run.origin.child.host
+    elif (family := run.stage.family) is not None:
+        yield from (name for at, name in enumerate(family.hosts) if not is_done(family, at))
+
+
 def is_done(family: Family, index: int) -> bool:
-    return bool(family.done[index >> 3] & (1 << (index & 7)))
+    return _has_bit(family.done, index)
 
 
-def counted(state: State, run: Run) -> Run:
-    """The parent of a child that has just ended; ended too, if that was its last."""
+def _has_bit(bits: bytes, index: int) -> bool:
+    return bool(bits and bits[index >> 3] & (1 << (index & 7)))
+
+
+def _with_bit(bits: bytes, index: int, *, is_set: bool = True) -> bytes:
+    copy, bit = bytearray(bits), 1 << (index & 7)
+    copy[index >> 3] = copy[index >> 3] | bit if is_set else copy[index >> 3] & ~bit
+    return bytes(copy)
+
+
+def covered_count(family: Family) -> int:
+    return int.from_bytes(family.covered).bit_count()
+
+
+def with_covered(family: Family, index: int) -> Family:
+    """Marks a host whose child is about to be coalesced. A later child decides its result."""
+    return replace(family, covered=_with_bit(family.covered or bytes(len(family.done)), index))
+
+
+def _without_covered(family: Family) -> Family:
+    """Counts the hosts whose covering child has not ended as cancelled."""
+    count = covered_count(family)
+    problem = family.problem or ("coalesced into a later run" if count else "")
+    return replace(family, covered=b"", cancelled=family.cancelled + count, problem=problem)
+
+
+def counted(state: State, run: Run) -> Iterator[Run]:
+    """The parents that the end of a child changes or ends. Store each before taking the next.
+
+    They are the earlier parents whose time the child covers on its host, and then its own.
+    """
     child = run.origin.child
     assert child is not None, f"{run.name} is no child"
     parent = state.runs[child.parent]
     family = parent.stage.family
     assert family is not None, f"{parent.name} has a child but has not started"
-    unfinished = family.unfinished - 1
+    family, index = replace(family, unfinished=family.unfinished - 1), run.part_index
     if child.host:
         state.families.put_child(run)
-    if run.stage.state is _SUCCEEDED:
-        index, done = run.part_index, bytearray(family.done)
-        done[index >> 3] |= 1 << (index & 7)
-        succeeded = family.succeeded + 1
-        family = replace(family, unfinished=unfinished, succeeded=succeeded, done=bytes(done))
-    else:
-        failed = run.stage.state is RunState.FAILED
-        problem = family.problem
-        if not (family.failed if failed else problem):
-            problem = f"{run.part_name}: {run.reason}"[:REASON_CHARS_MAX]
-        family = replace(
-            family,
-            unfinished=unfinished,
-            failed=family.failed + failed,
-            cancelled=family.cancelled + (not failed),
-            problem=problem,
-        )
-    return with_family(state, parent, family)
+    if not _has_bit(family.covered, index):
+        if child.on_schedule and run.covers_count > 1 and state.schema >= 7:
+            yield from _covered_parents(state, run, child.host)
+        family = _with_result(family, index, run.state, f"{run.part_name}: {run.reason}")
+    if family.covered and state.run_indexes[run.job].held > COVERED_MAX and not family.unfinished:
+        family = _without_covered(family)
+    yield with_family(state, parent, family)
+
+
+def _covered_parents(state: State, run: Run, host: str) -> Iterator[Run]:
+    """Passes a child's result on. Only its own parent fails, so one failure is reported once."""
+    end = _SUCCEEDED if run.state is _SUCCEEDED else RunState.CANCELLED
+    how = "failed" if run.state is RunState.FAILED else "was cancelled"
+    times = range(run.covers_from_ms or 0, run.nominal_time_ms or 0)
+    for name in sorted(state.run_indexes[run.job].active):
+        parent = state.runs[name]
+        family = parent.stage.family
+        if family is None or not family.covered or (parent.nominal_time_ms or 0) not in times:
+            continue
+        index = bisect_left(family.hosts, host)
+        if family.hosts[index : index + 1] == (host,) and _has_bit(family.covered, index):
+            family = replace(family, covered=_with_bit(family.covered, index, is_set=False))
+            problem = f"{host}: covered by {run.name}, which {how}"
+            yield with_family(state, parent, _with_result(family, index, end, problem))
+
+
+def _with_result(family: Family, index: int, end: RunState, problem: str) -> Family:
+    if end is _SUCCEEDED:
+        return replace(family, succeeded=family.succeeded + 1, done=_with_bit(family.done, index))
+    failed = end is RunState.FAILED
+    is_first = not (family.failed if failed else family.problem)
+    return replace(
+        family,
+        failed=family.failed + failed,
+        cancelled=family.cancelled + (not failed),
+        problem=problem[:REASON_CHARS_MAX] if is_first else family.problem,
+    )
 
 
 def with_family(state: State, parent: Run, family: Family) -> Run:
-    """A started parent with new counts. It ends if no child is unfinished or still to come."""
+    """A started parent with new counts. It ends if no child is unfinished or still to come.
+
+    It also waits for the later children that cover its hosts, unless it succeeds without them.
+    """
     stage = replace(parent.stage, family=family, revision=state.index)
     if family.unfinished or not (stage.cancel_requested or family.created == family.count):
         return replace(parent, stage=stage)
-    end, reason = _outcome(parent, family)
+    covered, family = covered_count(family), _without_covered(family)
+    end, reason = _outcome(state, parent, family)
+    if covered and end is not _SUCCEEDED and not stage.cancel_requested:
+        return replace(parent, stage=stage)
     return changed(
-        replace(parent, stage=stage),
+        parent,
         state=end,
         reason=reason,
+        family=family,
+        revision=state.index,
         end_time_ms=state.time_ms,
         end_index=state.index,
     )
 
 
-def _outcome(parent: Run, family: Family) -> tuple[RunState, str]:
+def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
     assert parent.template.fan_out is not None, f"{parent.name} is no parent"
     if family.count and family.succeeded == family.count:
         return _SUCCEEDED, ""
     if parent.cancel_requested:
         return RunState.CANCELLED, parent.reason
-    if not (family.succeeded or family.failed or family.cancelled):
+    if not (ended := family.succeeded + family.failed + family.cancelled):
         return RunState.FAILED, f"{NO_HOSTS}: no host of queue {parent.template.queue} matches"
+    text = summary(family)
+    if ended < family.count and state.schema >= 7:
+        text += f", {family.count - ended} left the roster"
     tolerated = parent.template.fan_out.tolerate if family.succeeded else 0
     if family.failed > tolerated:
-        return RunState.FAILED, f"{CHILDREN_FAILED}: {summary(family)}; first: {family.problem}"
+        return RunState.FAILED, f"{CHILDREN_FAILED}: {text}; first: {family.problem}"
     end = RunState.CANCELLED if family.failed + family.cancelled > tolerated else _SUCCEEDED
-    return end, summary(family) + (f"; first: {family.problem}" if family.problem else "")
+    return end, text + (f"; first: {family.problem}" if family.problem else "")
 
 
 def summary(family: Family) -> str:
     """Such as `13 of 16 parts succeeded, 1 failed`."""
     text = f"{family.succeeded} of {family.count} {'hosts' if family.hosts else 'parts'} succeeded"
-    counts = (family.failed, "failed"), (family.cancelled, "cancelled")
+    counts = (
+        (family.failed, "failed"),
+        (family.cancelled, "cancelled"),
+        (covered_count(family), "covered by a later run that has not ended"),
+    )
     return ", ".join([text, *(f"{count} {word}" for count, word in counts if count)])
 
 

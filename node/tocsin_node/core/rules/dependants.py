@@ -20,7 +20,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import holds, overdue, ties
+from tocsin_node.core.rules import capacity, holds, overdue, ties
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -57,7 +57,8 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
                 {"job": upstream},
             )
         others = state.dependants.get(upstream, {})
-        if at < len(spec.after) and name not in others and len(others) >= DEPENDANTS_MAX:
+        is_added = at < len(spec.after) and name not in others
+        if is_added and not capacity.admits(state, DEPENDANTS_MAX, others, name):
             return Rejected(
                 Reason.QUOTA_EXCEEDED,
                 f"job {upstream} has reached its limit of {DEPENDANTS_MAX} dependent jobs",

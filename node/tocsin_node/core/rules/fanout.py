@@ -30,7 +30,8 @@ from tocsin_node.core.command import (
     SweepRuns,
     UpdateJob,
 )
-from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, namespace_of
+from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, Run, namespace_of
+from tocsin_node.core.rules import hosts
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
@@ -100,7 +101,8 @@ def _singles(batch: Batch) -> Iterator[Command | Group]:
 
 def work(state: State, one: Command | Group) -> int:
     """An estimate of the runs that a command or group creates or cancels without naming them."""
-    created = _created(state, one) if state.dependants or state.subscriptions else 0
+    has_followers = state.dependants or state.subscriptions or state.families.lanes
+    created = _created(state, one) if has_followers else 0
     return created + (_by_cancel_running(state, one) if isinstance(one, _MAY_DECIDE) else 0)
 
 
@@ -153,6 +155,8 @@ def _dependants(state: State, run: str) -> int:
 def _followers(state: State, run: str, *, succeeded: bool) -> int:
     job = run.rpartition("/")[0]
     if CHILD_MARK in run:  # only its parent has followers
+        if (child := state.runs.get(run)) is not None and (covered := _covered(state, child)):
+            return covered + (covered + 1) * _followers(state, f"{job}/", succeeded=False)
         parent = state.runs.get(run.partition(CHILD_MARK)[0])
         family = None if parent is None else parent.stage.family
         if family is None or family.unfinished + family.count - family.created > PART_RUNS:
@@ -162,3 +166,10 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
     if not succeeded or job in state.failing or job in state.alerts.raised:
         count += sum(len(state.subscriptions.get(key, ())) for key in (job, namespace_of(job)))
     return count
+
+
+def _covered(state: State, child: Run) -> int:
+    """At most how many earlier parents wait for a child, because it covers their times."""
+    if child.covers_count <= 1 or not hosts.is_on_schedule(child):
+        return 0
+    return max(0, min(child.covers_count, state.run_indexes[child.job].held) - 1)

@@ -50,8 +50,23 @@ def held_runs(state: State, job: str) -> Iterator[Run]:
     if is_holding(state, job):
         for name in chain(state.pending.get(job, ()), state.active.get(job, ())):
             run = state.runs[name]
-            if run.lease is None and is_held(state, run):
+            if is_held(state, run) and has_waiting_work(state, run):
                 yield run
+
+
+def has_waiting_work(state: State, run: Run) -> bool:
+    """Whether an unfinished run waits, or is a parent with a child that waits or is not created."""
+    family = run.stage.family
+    if run.state is not RunState.LEASED or family is None:
+        return run.lease is None
+    if family.created < family.count or family.unfinished > _running_children(state, run.job):
+        return True
+    return any(map(state.waiting.__contains__, state.families.children.get(run.name, ())))
+
+
+def _running_children(state: State, job: str) -> int:
+    children = state.run_indexes[job].children
+    return 0 if children is None else children.held
 
 
 def reason(state: State, job: str) -> str:
@@ -73,22 +88,57 @@ def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
 
 
 def can_pass(state: State, own: RunIndex, run: Run) -> bool:
-    """Whether all active runs of a job are held retries, which a triggered run may pass."""
-    if own.held or len(own.active) > HELD_MAX or not is_holding(state, run.job):
+    """Whether a triggered run may pass a job's active runs: all are held, and none is running."""
+    if len(own.active) > HELD_MAX or not is_holding(state, run.job) or is_held(state, run):
         return False
-    return not is_held(state, run) and all(is_held(state, state.runs[name]) for name in own.active)
+    if own.held and (state.schema < 7 or _running_children(state, run.job)):
+        return False
+    if not run.is_parent and 0 < own.max_held <= own.held:
+        return False  # its grant would count the started parents against `max_concurrent`
+    others = map(state.runs.__getitem__, own.active)
+    return all(other.lease is None and is_held(state, other) for other in others)
 
 
 def make_way(state: State, own: RunIndex, run: Run) -> None:
-    """Moves the retries that a run is about to pass to PENDING, with their attempts unchanged.
+    """Sets aside the active runs that a run is about to pass.
 
-    An active run that allows no overlap must be the only active run of its job.
+    A retry moves to PENDING, with its attempts unchanged. A started parent stays active and is
+    marked as passed, so that its children wait for the run. Apart from passed parents, an active
+    run that allows no overlap must be the only active run of its job.
     """
     if can_pass(state, own, run):
         for name in sorted(own.active):
             other = state.runs[name]
-            if not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
+            if other.state is RunState.LEASED and (family := other.stage.family) is not None:
+                if own.max_held or not (may_overlap(run) and may_overlap(other)):
+                    family = replace(family, is_passed=True)
+                    put_run(state, changed(other, family=family, revision=state.index))
+            elif not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
                 put_run(state, changed(other, state=RunState.PENDING, revision=state.index))
+
+
+def may_overlap(run: Run) -> bool:
+    """With `each_host` the overlap policy applies on each host, and not to parents."""
+    return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
+
+
+def is_passed(run: Run) -> bool:
+    return run.stage.family is not None and run.stage.family.is_passed
+
+
+def passed_by(state: State, parent: Run) -> str | None:
+    """The active run that the children of a passed parent wait for, if any.
+
+    Among passed parents, the one that started last goes first.
+    """
+    own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
+    others = (state.runs[name] for name in sorted(own.active))
+    ahead = [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
+    is_full = 0 < own.max_held <= len(ahead)
+    for other in ahead:
+        if is_full or not (may_overlap(parent) and may_overlap(other)):
+            return other.name
+    return None
 
 
 def cover(state: State, job: Job, new: Run) -> bool:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import HostsAbsent, JoinHost, RemoveHost
-from tocsin_node.core.model import CHILDREN_MAX, Host, Missed, Origin, Run, changed
+from tocsin_node.core.model import CHILDREN_MAX, Host, JobSpec, Missed, Origin, Run, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
+from tocsin_node.core.store.children import holder
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -28,11 +32,11 @@ def join(state: State, command: JoinHost) -> Result:
 
 
 def cannot_join(state: State, command: JoinHost) -> Rejected | None:
-    roster, added = state.roster, 0
+    roster, added = state.roster, Counter[str]()
     for queue in command.queues:
         host = roster.hosts.get((queue, command.name))
         if host is None:
-            added += 1
+            added[holder(queue, command.principal)] += 1
             if len(roster.by_queue.get(queue, ())) >= CHILDREN_MAX:
                 return Rejected(Reason.QUOTA_EXCEEDED, f"queue {queue} has {CHILDREN_MAX} hosts")
         elif host.principal and command.principal not in ("", host.principal):
@@ -41,9 +45,24 @@ def cannot_join(state: State, command: JoinHost) -> Rejected | None:
                 f"host {host.name} of queue {queue} belongs to another principal; choose another "
                 f"name, or ask an admin to run: tocsin host remove {host.name} --queue {queue}",
             )
-    if len(roster.hosts) + added > ROSTER_MAX:
-        return Rejected(Reason.QUOTA_EXCEEDED, f"the roster is at its limit of {ROSTER_MAX} hosts")
+    total, full = len(roster.hosts), f"the roster is at its limit of {ROSTER_MAX} hosts"
+    if state.schema < 7:
+        return Rejected(Reason.QUOTA_EXCEEDED, full) if total + added.total() > ROSTER_MAX else None
+    for name in added:
+        held = roster.held[name]
+        if added.total() > shares.room(limit=ROSTER_MAX, total=total, held=held):
+            message = f"{full}, and {shares.named(name)} holds {held} of them"
+            return Rejected(Reason.QUOTA_EXCEEDED, message, {"limit": shares.HOSTS.name})
     return None
+
+
+def full_queues(state: State) -> Iterator[str]:
+    """An alarm for each queue that accepts no further host."""
+    if len(state.roster.hosts) >= CHILDREN_MAX:
+        for queue in sorted(
+            q for q, own in state.roster.by_queue.items() if len(own) >= CHILDREN_MAX
+        ):
+            yield f"queue {queue} has reached its limit of {CHILDREN_MAX} hosts"
 
 
 def mark_absent(state: State, command: HostsAbsent) -> Result:
@@ -97,6 +116,21 @@ def matching(
     )
 
 
+def still_selected(state: State, names: Iterable[str], old: JobSpec, new: JobSpec) -> bool:
+    """Whether a new definition selects these hosts of an old one, unless they left the roster."""
+    assert old.fan_out is not None, "only a job with children selects hosts"
+    assert new.fan_out is not None, "only a job with children selects hosts"
+    if (old.queue, old.fan_out.labels) == (new.queue, new.fan_out.labels):
+        return True
+    roster, wanted = state.roster.hosts, frozenset(new.fan_out.labels)
+    return all(
+        wanted.issubset(host.labels)
+        if (host := roster.get((new.queue, name)))
+        else (old.queue, name) not in roster
+        for name in names
+    )
+
+
 def jitter_ms(job: str, host: str, window_ms: int) -> int:
     if not window_ms:
         return 0
@@ -131,21 +165,28 @@ def is_on_schedule(run: Run) -> bool:
     return run.origin.child is not None and run.origin.child.on_schedule
 
 
+def heir_of(state: State, run: Run) -> Run | None:
+    """The next scheduled child of the same job on a child's host that has never started."""
+    assert run.origin.child is not None, f"{run.name} is no child"
+    lane = state.families.lanes[run.job, run.origin.child.host]
+    later = [
+        other
+        for other in map(state.runs.__getitem__, lane)
+        if is_on_schedule(other)
+        and not other.last_token
+        and (other.nominal_time_ms or 0) > (run.nominal_time_ms or 0)
+    ]
+    # The scheduled children in a lane have distinct nominal times, so its order does not matter.
+    return min(later, key=lambda other: other.nominal_time_ms or 0, default=None)
+
+
 def hand_over(state: State, run: Run) -> None:
     """Leaves the times of a child that is about to end to the next child on its host."""
     child = run.origin.child
     if child is None or not child.on_schedule:
         return
     missed = Missed(run.job, run.uid, run.covers_from_ms or 0, run.covers_count)
-    later = [
-        other
-        for other in map(state.runs.__getitem__, state.families.lanes[run.job, child.host])
-        if is_on_schedule(other)
-        and not other.last_token
-        and (other.nominal_time_ms or 0) > (run.nominal_time_ms or 0)
-    ]
-    if later:
-        heir = min(later, key=lambda other: other.nominal_time_ms or 0)
+    if (heir := heir_of(state, run)) is not None:
         heir = replace(heir, origin=_covering(heir.origin, missed))
         put_run(state, changed(heir, revision=state.index))
     elif (host := state.roster.hosts.get((run.template.queue, child.host))) is not None:

@@ -15,7 +15,6 @@ from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
     Lease,
-    Overlap,
     RefusedReport,
     Run,
     RunProgress,
@@ -68,7 +67,8 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
     if state.access.enabled and state.access.withholds(run.template.queue, run.job):
         why = missing_grant(run.template.queue, run.job)
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
-    if own.active and (other := excluded_by(state, run)) is not None:
+    may_wait = own.active or run.origin.child is not None
+    if may_wait and (other := excluded_by(state, run)) is not None:
         return Rejected(Reason.BLOCKED, f"run {run.name} waits for {other} to end", {"run": other})
     return None
 
@@ -77,15 +77,17 @@ def excluded_by(state: State, run: Run) -> str | None:
     """An active run of the job that this one waits for, if either does not allow overlap."""
     if run.origin.child is not None:
         return children.excluded_by(state, run)
-    active, overlaps = state.run_indexes[run.job].active, may_overlap(state, run)
-    if overlaps and len(active) > 1:
-        return None  # an active run that allows no overlap is always the only one
-    for name in active:
-        if name != run.name:
-            if overlaps and may_overlap(state, state.runs[name]):
-                return None
-            passes = state.pauses and holds.can_pass(state, state.run_indexes[run.job], run)
-            return None if passes else name
+    own, overlaps = state.run_indexes[run.job], holds.may_overlap(run)
+    if run.name in own.active:
+        return None
+    # An active run that allows no overlap is the only one, unless a parent was passed during a
+    # hold. Only a job with several versions and few active runs can mix the policies that way.
+    may_mix = own.outdated and state.families.started
+    if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
+        return None
+    for name in own.active:
+        if not (overlaps and holds.may_overlap(state.runs[name])):
+            return None if state.pauses and holds.can_pass(state, own, run) else name
     return None
 
 
@@ -113,11 +115,6 @@ def deadline_ms(state: State, run: Run) -> int | None:
 def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
     last_ms = deadline_ms(state, run)
     return last_ms is not None and now_ms > last_ms
-
-
-def may_overlap(state: State, run: Run) -> bool:
-    """With `each_host` the overlap policy applies on each host, and not to parents."""
-    return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
 
 
 def granted(stage: RunProgress, lease: Lease, *, index: int) -> RunProgress:

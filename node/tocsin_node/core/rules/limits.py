@@ -47,7 +47,7 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     found: Applicable = ()
     exclusive = state.alone_index == state.index  # possibly under a limit that is gone by now
     if state.gates or exclusive:
-        for counter in state.queue_leases[spec.queue], own.namespace:
+        for counter in state.queue_leases.peek(spec.queue), own.namespace:
             if (gate := counter.gate) is None:
                 if exclusive:
                     found += ((counter, 0),)
@@ -58,27 +58,34 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     if own.max_held or exclusive:
         found += ((own, own.max_held),)
     if spec.concurrency_key:
-        counter = state.key_leases[key_name(run.job, spec)]
+        counter = state.key_leases.peek(key_name(run.job, spec))
         found += ((counter, most_held(state, run, counter.scope)),)
     return found
 
 
 def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
-    """The first limit that keeps a run from being granted now; None: none does."""
-    for counter, most in scopes:
-        gate = counter.gate
-        if gate is not None and (refusal := _shut(gate, run, now_ms=now_ms)) is not None:
-            return refusal
-        if most and counter.held >= most:
-            scope = counter.scope
-            return _waits(run, scope, f"{words(scope)} is at its concurrency limit of {most}")
-    return None
+    """The refusal by the first limit that keeps a run from being granted now, if any."""
+    if (found := _first_limit(scopes, now_ms)) is None:
+        return None
+    (kind, name), why = found
+    return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}", {"limit": f"{kind}/{name}"})
 
 
 def explain(state: State, run: Run, *, now_ms: int) -> str:
     """Which limit keeps a run waiting, for people; "" when none does."""
-    refusal = refused_by(run, applicable(state, state.index_for(run), run), now_ms)
-    return "" if refusal is None else refusal.message.partition(" waits: ")[2]
+    found = _first_limit(applicable(state, state.index_for(run), run), now_ms)
+    return "" if found is None else found[1]
+
+
+def _first_limit(scopes: Applicable, now_ms: int) -> tuple[Scope, str] | None:
+    """The first scope that admits no grant now, and the reason."""
+    for counter, most in scopes:
+        gate = counter.gate
+        if gate is not None and (why := _shut(gate, now_ms)):
+            return counter.scope, why
+        if most and counter.held >= most:
+            return counter.scope, f"{words(counter.scope)} is at its concurrency limit of {most}"
+    return None
 
 
 def most_held(state: State, run: Run, scope: Scope) -> int:
@@ -125,7 +132,9 @@ def spend(state: State, scopes: Applicable) -> Rejected | None:
             return Rejected(Reason.BLOCKED, message, {"limit": f"{kind}/{name}"})
     for counter, most in scopes:
         if most == 1:
-            counter.alone_index = state.alone_index = index
+            kind, name = counter.scope
+            stored = state.key_leases[name] if kind is ScopeKind.KEY else counter  # see `peek`
+            stored.alone_index = state.alone_index = index
         gate = counter.gate
         if gate is not None and gate.rate_runs:
             left = level(gate, state.time_ms) - gate.rate_interval_ms
@@ -150,23 +159,17 @@ def shut_words(gate: ScopeLimits) -> str:
     return f"{words((gate.kind, gate.name))} is paused{until}{note}"
 
 
-def _shut(gate: ScopeLimits, run: Run, *, now_ms: int) -> Rejected | None:
-    scope = (gate.kind, gate.name)
+def _shut(gate: ScopeLimits, now_ms: int) -> str:
+    """Why a pause or a rate admits no grant now; "" if they admit one."""
     if gate.paused:
-        return _waits(run, scope, shut_words(gate))
+        return shut_words(gate)
     if gate.rate_runs and level(gate, now_ms) < gate.rate_interval_ms:
-        rate = (
-            f"{words(scope)} is limited to {gate.rate_runs} per "
-            f"{gate.rate_interval_ms / SECOND_MS:g} s"
+        return (
+            f"{words((gate.kind, gate.name))} is limited to {gate.rate_runs} per "
+            f"{gate.rate_interval_ms / SECOND_MS:g} s; the next run can start at "
+            f"{utc_text(permit_time_ms(gate, now_ms))}"
         )
-        at = utc_text(permit_time_ms(gate, now_ms))
-        return _waits(run, scope, f"{rate}; the next run can start at {at}")
-    return None
-
-
-def _waits(run: Run, scope: Scope, why: str) -> Rejected:
-    detail = {"limit": f"{scope[0]}/{scope[1]}"}
-    return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}", detail)
+    return ""
 
 
 def set_gate(state: State, command: SetGate) -> Result:

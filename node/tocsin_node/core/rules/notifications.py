@@ -64,7 +64,7 @@ def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
         return _chained(name)
     for watched in watched_by(name, spec.notify):
         others = state.subscriptions.get(watched, {})
-        if name not in others and len(others) >= SUBSCRIPTIONS_MAX:
+        if name not in others and not capacity.admits(state, SUBSCRIPTIONS_MAX, others, name):
             return Rejected(
                 Reason.QUOTA_EXCEEDED,
                 f"{watched or 'the cluster'} has reached its limit of {SUBSCRIPTIONS_MAX} "

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
 from tocsin_node.core.command import AdvanceParent, EndChildren
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
@@ -16,6 +15,7 @@ from tocsin_node.core.model import (
     Child,
     Family,
     FanOut,
+    Host,
     Origin,
     Run,
     RunProgress,
@@ -24,7 +24,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, checks, children, hosts, lease, runs
+from tocsin_node.core.rules import capacity, checks, children, holds, hosts, lease, runs
 from tocsin_node.core.store.runs import put_run, release_version, use_version
 from tocsin_node.core.store.state import State
 
@@ -38,10 +38,32 @@ def cannot_start(state: State, run: Run, now_ms: int) -> Rejected | None:
     own = state.run_indexes[run.job]
     if (refused := lease.not_ready(state, own, run, now_ms)) is not None:
         return refused
-    if own.held >= (most := min(own.max_held or STARTED_MAX, STARTED_MAX)):
-        why = f"job {run.job} is at its concurrency limit of {most}"
+    if why := limit_reason(state, run):
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
     return None
+
+
+def limit_reason(state: State, run: Run) -> str:
+    """Which limit keeps a waiting parent from starting, for people; "" if none does."""
+    own = state.run_indexes[run.job]
+    if state.schema >= 7 and holds.can_pass(state, own, run):
+        return ""
+    if own.held >= (most := min(own.max_held or STARTED_MAX, STARTED_MAX)):
+        return f"job {run.job} is at its concurrency limit of {most}"
+    if is_crowded(state, run.job):
+        return (
+            f"namespace {namespace_of(run.job)} has too many pending runs, and children of an "
+            "earlier run are still waiting"
+        )
+    return ""
+
+
+def is_crowded(state: State, job: str) -> bool:
+    """Whether a job's next parent must stay pending, so that it covers further occurrences."""
+    own = state.run_indexes[job].children
+    if state.schema < 7 or own is None or len(own.pending) + len(own.active) == own.held:
+        return False
+    return capacity.must_coalesce(state, namespace_of(job))
 
 
 def step_size(state: State, parent: Run) -> int:
@@ -52,11 +74,7 @@ def step_size(state: State, parent: Run) -> int:
         return min(STEP, family.count - family.swept)
     if family.created == family.count:
         return 0
-    namespace = namespace_of(parent.job)
-    room = capacity.room(state, shares.PENDING_RUNS, namespace)
-    own = capacity.share(state, shares.PENDING_RUNS, namespace)
-    if own.quota:
-        room = min(room, own.quota - own.held)
+    room = capacity.room_for_children(state, namespace_of(parent.job))
     # One child at a time is always allowed, or waiting parents could fill the limit for ever.
     return min(STEP, family.count - family.created, max(room, 0 if family.unfinished else 1))
 
@@ -123,8 +141,9 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         label, origin, first = _label(parent, family, index), shared, stage
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
-            if host is None:
-                continue  # it has left the roster, so it is no longer required
+            if host is None and (parent.hand_retry_count or state.schema < 7):
+                continue  # a retry does not require a host that has left; the result counts it
+            host = host or Host(parent.template.queue, label, 0)  # its child fails as absent
             child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
             if origin.due_time_ms > state.time_ms:
@@ -160,14 +179,28 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
 
 
 def end_children(state: State, command: EndChildren) -> Result:
-    """Yields how many it ended. A child that has changed since the leader looked is left alone."""
+    """Yields how many it ended. A child that has changed since the leader looked is left alone.
+
+    From schema 7, naming a started parent cancels the children that it has yet to create.
+    """
     count = 0
     for name in command.runs:
         run = state.runs.get(name)
+        if run is not None and name in state.families.started and state.schema >= 7:
+            _cancel_uncreated(state, run, command.reason)
         if run is None or run.origin.child is None or checks.ended(run):
             continue
         if run.revision > command.seen_index or (run.lease and command.hand_over):
             continue
+        if (
+            command.hand_over
+            and not command.fail
+            and hosts.is_on_schedule(run)
+            and state.schema >= 7
+        ):
+            if hosts.heir_of(state, run) is None:
+                continue  # the next child has started meanwhile, so this one must run too
+            _await_heir(state, run, run.origin.child)
         if command.hand_over:
             hosts.hand_over(state, run)
         if command.fail:
@@ -177,3 +210,22 @@ def end_children(state: State, command: EndChildren) -> Result:
             runs.cancel(state, run, command.reason)
         count += 1
     return Applied(count)
+
+
+def _await_heir(state: State, run: Run, child: Child) -> None:
+    """Makes the parent of a child that is about to be coalesced wait for the covering child."""
+    parent = state.runs[child.parent]
+    assert parent.stage.family is not None, f"{parent.name} has not started"
+    family = children.with_covered(parent.stage.family, run.part_index)
+    put_run(state, changed(parent, family=family, revision=state.index))
+
+
+def _cancel_uncreated(state: State, parent: Run, reason: str) -> None:
+    """Counts the children that a started parent has yet to create as cancelled."""
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has not started"
+    left = sum(not children.is_done(family, at) for at in range(family.created, family.count))
+    if left:
+        problem, cancelled = family.problem or reason, family.cancelled + left
+        family = replace(family, created=family.count, cancelled=cancelled, problem=problem)
+        runs.settle(state, children.with_family(state, parent, family))

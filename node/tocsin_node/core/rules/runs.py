@@ -494,7 +494,7 @@ def cannot_retry(
 def may_change_definition(state: State, run: Run) -> bool:
     """Whether a run may take its job's current definition. Once split, it keeps its parts."""
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
-    return not is_split or children.same_split(run.template, state.jobs[run.job].template)
+    return not is_split or children.may_take(state, run, state.jobs[run.job].template)
 
 
 def _has_room(state: State, run: Run) -> bool:
@@ -580,7 +580,8 @@ def settle(state: State, run: Run) -> None:
 
 def _after_end(state: State, run: Run, own: RunIndex) -> None:
     if run.origin.child is not None:
-        settle(state, children.counted(state, run))
+        for parent in children.counted(state, run):
+            settle(state, parent)
         return
     streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:

@@ -6,14 +6,15 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.access import AccessEvent
 from tocsin_node.core.command import EndSessions, SignIn
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.rules.access import SESSION_MS, SESSIONS_PER_TOKEN_MAX
+from tocsin_node.core.store import sign_ins as stored
 from tocsin_node.core.store.state import State
 
-SESSIONS_MAX = 100_000
 SWEPT_PER_SIGN_IN = 50  # of the oldest sessions, which are dropped if they have ended
 
 
@@ -38,8 +39,10 @@ def sign_in(state: State, command: SignIn) -> Result:
         inactive = (each for each in own if store.active(each, state.time_ms) is None)
         ended.append(next(inactive, next(iter(own))))
         access.changed_index = state.index
-    if not ended and len(store.sessions) >= SESSIONS_MAX:
-        message = f"the cluster has reached its limit of {SESSIONS_MAX} sign-in sessions"
+    limit, total = stored.SESSIONS_MAX, len(store.sessions)
+    held = store.held[stored.holder(session)] if state.schema >= 7 else total
+    if not (ended or total < limit or shares.room(limit=limit, total=total, held=held)):
+        message = f"the cluster has reached its limit of {limit} sign-in sessions"
         return Rejected(Reason.QUOTA_EXCEEDED, message)
     for each in ended:
         store.remove_session(each)

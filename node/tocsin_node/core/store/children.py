@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+from tocsin_node.core.access import team_of
 from tocsin_node.core.model import Host, Run
+from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.run_index import OrderedSet
 
 Lane = tuple[str, str]  # job, host
 
 
+def holder(queue: str, principal: str) -> str:
+    """Whose share of the roster a host uses: its team's, its principal's, or else its queue's."""
+    return team_of(principal) or (f"@{principal}" if principal else f"queue {queue}")
+
+
 class Roster:
     """The hosts of each queue. It is replicated."""
 
-    __slots__ = ("by_queue", "hosts")
+    __slots__ = ("by_queue", "held", "hosts")
 
     def __init__(self) -> None:
         self.hosts: dict[tuple[str, str], Host] = {}  # by queue and name
         self.by_queue: dict[str, dict[str, Host]] = {}
+        self.held = Holdings()  # by `holder`
 
     def put(self, host: Host) -> None:
+        if (old := self.hosts.get((host.queue, host.name))) is not None:
+            self.held.add(holder(old.queue, old.principal), -1)
+        self.held.add(holder(host.queue, host.principal), 1)
         self.hosts[host.queue, host.name] = host
         self.by_queue.setdefault(host.queue, {})[host.name] = host
 
     def drop(self, host: Host) -> None:
+        self.held.add(holder(host.queue, host.principal), -1)
         del self.hosts[host.queue, host.name], self.by_queue[host.queue][host.name]
         if not self.by_queue[host.queue]:
             del self.by_queue[host.queue]

@@ -56,6 +56,11 @@ class LeaseCounters(dict[str, LeaseCounter]):
         self._created += 1
         return counter
 
+    def peek(self, name: str) -> LeaseCounter:
+        """A lookup for reads. A missing counter is returned empty, and is not stored."""
+        scope = self._kind, name
+        return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
+
     def remove_unused(self) -> None:
         """Checks two counters for each new one, so unused ones cannot accumulate."""
         for _ in range(min(2 * self._created, len(self))):

@@ -6,8 +6,15 @@ from collections import OrderedDict
 from collections.abc import Collection, Iterator, Mapping
 
 from tocsin_node.core.access import Binding, SignInSession
+from tocsin_node.core.shares import Holdings
 
 Claims = Mapping[str, Collection[str]]
+SESSIONS_MAX = 100_000
+
+
+def holder(session: SignInSession) -> str:
+    """Whose share of `SESSIONS_MAX` a session uses. One binding can admit many principals."""
+    return f"binding {min((each.binding for each in session.bound), default='')}"
 
 
 class _Branch:
@@ -48,6 +55,7 @@ class SignIns:
         self.patterns: dict[str, None] = {}  # the names of the bindings that have one
         self.sessions: OrderedDict[str, SignInSession] = OrderedDict()  # by id, oldest first
         self.by_principal: dict[str, dict[str, None]] = {}  # session ids, oldest first
+        self.held = Holdings()  # sessions by `holder`
         self._issuers: dict[str, _Branch] = {}
 
     def put_binding(self, binding: Binding) -> None:
@@ -70,17 +78,21 @@ class SignIns:
         return self._issuers.get(issuer, _Branch()).walk(claims)
 
     def put_session(self, session: SignInSession) -> None:
+        if (old := self.sessions.get(session.id)) is not None:
+            self.held.add(holder(old), -1)
+        self.held.add(holder(session), 1)
         self.sessions[session.id] = session
         self.by_principal.setdefault(session.principal, {})[session.id] = None
 
     def remove_session(self, token_id: str) -> None:
         if (old := self.sessions.pop(token_id, None)) is not None:
+            self.held.add(holder(old), -1)
             del self.by_principal[old.principal][token_id]
             if not self.by_principal[old.principal]:
                 del self.by_principal[old.principal]
 
     def clear_sessions(self) -> None:
-        self.sessions, self.by_principal = OrderedDict(), {}
+        self.sessions, self.by_principal, self.held = OrderedDict(), {}, Holdings()
 
     def active(self, token_id: str, now_ms: int) -> SignInSession | None:
         session = self.sessions.get(token_id)

@@ -158,6 +158,7 @@ FIELDS = {
     "retention.since_index": LOCAL,
     "retention.since_ms": LOCAL,
     "roster.by_queue": DERIVED,
+    "roster.held": DERIVED,
     "roster.hosts": MOVED,
     "run_drops_left": LOCAL,
     "run_indexes": DERIVED,  # apart from the ledgers

@@ -12,6 +12,7 @@ from heapq import heappop, heappush
 from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope, ScopeKind
 from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules.children import passed_by
 from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
@@ -97,6 +98,8 @@ class Capacity:
         run, (children, lanes) = state.runs[ticket.run], child_scopes(job)
         child = run.origin.child
         assert child is not None, "a parent has no ticket"
+        if passed_by(state, run):
+            return passed_scope(child.parent)
         if child.host and (
             rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
         ):
@@ -166,6 +169,11 @@ def key_scope(namespace: str, spec: JobSpec) -> Scope:
 def child_scopes(job: str) -> tuple[Scope, Scope]:
     """Where the children of a job wait: for `max_parallel`, and for another child on their host."""
     return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
+
+
+def passed_scope(parent: str) -> Scope:
+    """Where the children of a passed parent wait, so that they hold up no other parent's."""
+    return _KEY, parent + CHILD_MARK
 
 
 def _lane_scope(job: str, features: Features) -> Scope:

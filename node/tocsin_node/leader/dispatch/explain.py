@@ -40,8 +40,7 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     if rules.past_deadline(state, run, now_ms=now_ms):
         return "its start deadline has passed"
     if run.is_parent:
-        refused = parents.cannot_start(state, run, now_ms)
-        return "" if refused is None else refused.message.partition(" waits: ")[2]
+        return parents.limit_reason(state, run)
     return limits.explain(state, run, now_ms=now_ms)
 
 

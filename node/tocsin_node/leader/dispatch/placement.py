@@ -11,10 +11,17 @@ from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
 
 from tocsin_node.core.job_traits import has_gates
-from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
+from tocsin_node.core.model import CHILD_MARK, Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.dispatch import features
-from tocsin_node.leader.dispatch.capacity import JOB, Capacity, child_scopes, hold_scope, key_scope
+from tocsin_node.leader.dispatch.capacity import (
+    JOB,
+    Capacity,
+    child_scopes,
+    hold_scope,
+    key_scope,
+    passed_scope,
+)
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,
     DELAYED,
@@ -75,6 +82,7 @@ class Placement:
         self._delayed: list[tuple[int, Ticket]] = []  # heap by time
         # Heaps by rank. One per pool, so that a run without a free worker holds up no other.
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
+        self._passed: dict[str, dict[Scope, None]] = {}  # by job, its `passed_scope`s in `_blocked`
         self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
         self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
         self._interrupted: set[Offer] = set()  # offers whose last search ran out of skips or time
@@ -162,6 +170,8 @@ class Placement:
         pool = self.ready.pool_of(ticket.spec, ticket.features)
         heap = self._blocked.setdefault(scope, {}).setdefault(pool, [])
         heappush(heap, (ticket.rank(), ticket))
+        if ticket.spec.fan_out and scope == passed_scope(ticket.run.partition(CHILD_MARK)[0]):
+            self._passed.setdefault(ticket.job, {})[scope] = None
 
     def leases_ended(self, ended: Iterable[tuple[str, JobSpec]]) -> None:
         """Rechecks the limits that runs, given with their definitions, counted against."""
@@ -202,6 +212,8 @@ class Placement:
             self._freed[JOB, job] = None
         if spec.fan_out is not None:
             self._recheck(child_scopes(job))
+        if job in self._passed:
+            self._recheck(self._passed[job])
         if spec.concurrency_key:
             self._recheck((key_scope(namespace_of(job), spec),))
 
@@ -273,6 +285,10 @@ class Placement:
                 del heaps[pool]
         if not heaps:
             self._blocked.pop(scope, None)
+            if (passed := self._passed.get(job := scope[1].rpartition("/")[0])) is not None:
+                passed.pop(scope, None)
+                if not passed:
+                    del self._passed[job]
 
     def _room(self, ticket: Ticket, scope: Scope) -> int:
         exclusive = scope[0] is JOB and ticket.spec.overlap is not Overlap.ALLOW

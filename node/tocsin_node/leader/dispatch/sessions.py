@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Protocol
 
+from tocsin_node.core.command import JoinHost
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.backlogs import Backlogs
@@ -71,6 +72,7 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
+    refused_join: JoinHost | None = None  # the roster had no room; `host` is then empty
     reads_shards: bool = False  # otherwise it serves only the shard that it is connected to
     has_backlog: bool = False  # as last reported to its worker
     last_heartbeat_time_ms: int = 0

@@ -6,8 +6,8 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tocsin_node.core.command import CancelRuns, RequestKey
-from tocsin_node.core.model import Job, Run
+from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
+from tocsin_node.core.model import CHILD_MARK, Job, Run
 from tocsin_node.core.rules import fanout, holds
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -39,17 +39,37 @@ def catchup_count(state: State, job: Job, now_ms: int) -> int:
 
 
 async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:
-    """Cancels the held runs of a job in bounded entries. A repeat continues with the rest."""
-    state, time_slice = replica.state, TimeSlice(replica.clock)
+    """Cancels the held runs of a job in bounded entries. A repeat continues with the rest.
+
+    A parent with a running child loses only its other children.
+    """
+    state = replica.state
     if not holds.is_holding(state, job):
         return
     anonymous = replace(key, id="")  # the resume itself uses the request id
     names = [*state.pending.get(job, ()), *state.active.get(job, ())]
+    running = _running_parents(state, job)
+    await _cancel(replica, [name for name in names if name not in running], anonymous, timeout)
+    for name in sorted(running):
+        if _is_dropped(replica, name):
+            await replica.execute(EndChildren((name,), state.index, SKIPPED), timeout=timeout)
+            children = list(state.families.children.get(name, ()))
+            await _cancel(replica, children, anonymous, timeout)
+
+
+def _running_parents(state: State, job: str) -> set[str]:
+    own = state.run_indexes.get(job)
+    active = own.children.active if own is not None and own.children is not None else ()
+    return {name.partition(CHILD_MARK)[0] for name in active if name in state.leases}
+
+
+async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: float) -> None:
+    time_slice = TimeSlice(replica.clock)
     for start in range(0, len(names), CANCELLED_AT_ONCE):
         left = names[start : start + CANCELLED_AT_ONCE]
         while left := [name for name in left if _is_dropped(replica, name)]:
             part = fanout.cancellable(replica.state, left)
-            await replica.execute(CancelRuns(anonymous, part, SKIPPED), timeout=timeout)
+            await replica.execute(CancelRuns(key, part, SKIPPED), timeout=timeout)
             del left[: len(part)]
         await time_slice.pause_if_expired()
 
@@ -58,7 +78,7 @@ def _is_dropped(replica: Replica, name: str) -> bool:
     state = replica.state
     if name not in state.waiting and name not in state.families.started:
         return False
-    if (run := state.runs[name]).cancel_requested:
+    if (run := state.runs[name]).cancel_requested or not holds.has_waiting_work(state, run):
         return False
     return holds.is_held(state, run) and not _is_for_later(run, replica.clock.now_ms())
 

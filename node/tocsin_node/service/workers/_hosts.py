@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import logging
 
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
@@ -10,6 +11,7 @@ from tocsin_node.admission import RequestError, Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
 from tocsin_node.core import machine
 from tocsin_node.core.command import JoinHost, RemoveHost, digest
+from tocsin_node.core.result import Reason
 from tocsin_node.core.rules import hosts
 from tocsin_node.leader.dispatch.features import host_feature
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
@@ -19,30 +21,42 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
 
+log = logging.getLogger(__name__)
 
-async def join(replica: Replica, session: Session, principal: str) -> None:
+
+async def join(replica: Replica, session: Session, principal: str) -> str:
     """Lets a new session take its host's runs. Before schema 6 it takes only other runs.
 
+    Returns:
+        Why the roster has no room for the host, or "". Such a session takes only other runs.
+
     Raises:
-        RequestError: the name belongs to another principal, or the roster is full.
+        RequestError: the name belongs to another principal.
     """
     state = replica.state
     if state.schema < JoinHost.schema:
-        return
+        return ""
     labels = tuple(sorted(session.labels.items()))
     command = JoinHost(session.host, session.queues, principal, labels)
-    if (refused := hosts.cannot_join(state, command)) is not None:
-        raise status.of_rejected(refused)
+    refused = hosts.cannot_join(state, command)
     known = [state.roster.hosts.get((queue, session.host)) for queue in session.queues]
-    if not all(
+    if refused is None and not all(
         host and not host.absent_since_ms and (host.labels, host.principal) == (labels, principal)
         for host in known
     ):
         try:
             await replica.execute(command, reserved=True)
         except Refused as error:
-            raise status.of_rejected(error.rejected) from None
-    session.features |= {host_feature(session.host)}
+            refused = error.rejected
+    if refused is None:
+        session.features |= {host_feature(session.host)}
+        return ""
+    if refused.reason is not Reason.QUOTA_EXCEEDED:
+        raise status.of_rejected(refused)
+    message = f"host {session.host} cannot join the roster: {refused.message}"
+    log.warning("worker %s: %s", session.worker_id, message)
+    session.host, session.refused_join = "", command
+    return message
 
 
 async def list_hosts(

@@ -368,8 +368,9 @@ class SessionStream:
             spoken_for = [False] * len(hello.held)
         else:
             spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
+        host_refusal = ""
         if session.host:
-            await _hosts.join(service.replica, session, caller.name)
+            host_refusal = await _hosts.join(service.replica, session, caller.name)
         await service.leases.confirm()
         await service.time_slice.admit()
         if not service.leads() or self._ended:
@@ -377,7 +378,9 @@ class SessionStream:
             return []
         self._reads_confirmations = hello.reads_confirmations
         self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
-        self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
+        welcome = self._welcome(hello, spoken_for)
+        welcome.host_refusal = host_refusal
+        self._send(_Frame(welcome=welcome))
         self._session = session
         service.dispatcher.sessions.attach(session)
         self._follow_shards(session, send=False)
