@@ -30,7 +30,8 @@ def read(kind: type[_T], message: Message) -> _T:
     Repeated fields become tuples, and maps become dicts sorted by key. An unset field is None if
     its annotation allows that.
     """
-    return kind(**{name: get(message) for name, get in _getters(kind, message.DESCRIPTOR)})
+    getters = _getters(typing.cast("Any", kind), message.DESCRIPTOR)
+    return kind(**{name: get(message) for name, get in getters})
 
 
 def read_optional(kind: type[_T], message: Message, name: str) -> _T | None:
