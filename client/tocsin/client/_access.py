@@ -95,14 +95,8 @@ class AccessCalls(ServiceCalls):
             access_pb2.ListAccessRequest(page_size=PAGE_SIZE),
             access_pb2.ListAccessResponse(),
         )
-        while True:
-            page = await self._pool.call(
-                lambda s: s.access.ListAccess, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.access.ListAccess, request):
             found.MergeFrom(page)
-            if not page.next_page_token:
-                break
-            request.page_token = page.next_page_token
         return AccessPolicy(
             tuple(_convert.read(Principal, each) for each in found.principals),
             tuple(_convert.read(NamespacePolicy, each) for each in found.namespaces),
@@ -231,15 +225,9 @@ class AccessCalls(ServiceCalls):
     async def list_sessions(self) -> AsyncIterator[SignInSession]:
         """Yields the active sessions of single sign-on. Needs the admin role."""
         request = access_pb2.ListSessionsRequest(page_size=PAGE_SIZE)
-        while True:
-            page = await self._pool.call(
-                lambda s: s.access.ListSessions, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.access.ListSessions, request):
             for each in page.sessions:
                 yield _convert.read(SignInSession, each)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
 
     async def end_sessions(
         self, who: str = "", *, issuer: str = "", request_id: str | None = None

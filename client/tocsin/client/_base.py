@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
 from tocsin._newer_fields import newest_field
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Pool, Stubs
 from tocsin._transport.directory import pinned
 from tocsin.errors import ApiError, FailedPrecondition
 from tocsin.v1 import cluster_pb2
+
+if TYPE_CHECKING:
+    from grpc.aio import UnaryUnaryMultiCallable
+
+_Req = TypeVar("_Req")
+_Page = TypeVar("_Page")
 
 PAGE_SIZE = 1000
 SHARDS_SCHEMA = 6  # every sharded cluster has at least this one
@@ -26,6 +34,12 @@ class ServiceCalls:
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         """Has one shard alone answer the calls that are made in the block."""
         return pinned(shard)
+
+    def _pages(
+        self, method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Page]], request: _Req
+    ) -> AsyncIterator[_Page]:
+        """Iterates over the responses of a paginated call. Changes `request.page_token`."""
+        return _Pages(lambda: self._pool.call(method, request, within=self.timeout), request)
 
     async def _require_fields(self, request: Message) -> None:
         """Raises FailedPrecondition if a node is so old that it would ignore part of a request."""
@@ -49,3 +63,20 @@ class ServiceCalls:
                 hint="upgrade every node",
             ) from error
         self._schema = schema
+
+
+class _Pages(AsyncIterator[Any]):
+    """Not an async generator, which would need closing whenever its caller stops early."""
+
+    def __init__(self, call: Callable[[], Awaitable[Any]], request: Any) -> None:
+        self._call = call
+        self._request = request
+        self._is_done = False
+
+    async def __anext__(self) -> Any:
+        if self._is_done:
+            raise StopAsyncIteration
+        page = await self._call()
+        self._request.page_token = page.next_page_token
+        self._is_done = not page.next_page_token
+        return page

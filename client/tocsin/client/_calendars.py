@@ -79,19 +79,12 @@ class CalendarCalls(ServiceCalls):
         self, parent: str = "", *, stale_ok: bool = False
     ) -> AsyncIterator[Calendar]:
         """Iterates by name over the calendars of the namespace `parent`, or of all namespaces."""
-        token = ""
-        while True:
-            request = calendar_pb2.ListCalendarsRequest(
-                parent=parent, page_size=PAGE_SIZE, page_token=token, stale_ok=stale_ok
-            )
-            page = await self._pool.call(
-                lambda s: s.calendars.ListCalendars, request, within=self.timeout
-            )
+        request = calendar_pb2.ListCalendarsRequest(
+            parent=parent, page_size=PAGE_SIZE, stale_ok=stale_ok
+        )
+        async for page in self._pages(lambda s: s.calendars.ListCalendars, request):
             for calendar in page.calendars:
                 yield _convert.read(Calendar, calendar)
-            token = page.next_page_token
-            if not token:
-                return
 
     async def delete_calendar(
         self, name: str, *, etag: int = 0, request_id: str | None = None

@@ -170,16 +170,9 @@ class ClusterCalls(ServiceCalls):
         Raises:
             FailedPrecondition: The leader's release is older than the one in use.
         """
-        token = ""
-        while True:
-            request = cluster_pb2.PreviewTzdataRequest(page_size=PAGE_SIZE, page_token=token)
-            response = await self._pool.call(
-                lambda s: s.cluster.PreviewTzdata, request, within=self.timeout
-            )
+        request = cluster_pb2.PreviewTzdataRequest(page_size=PAGE_SIZE)
+        async for response in self._pages(lambda s: s.cluster.PreviewTzdata, request):
             yield _convert.read(TzdataPlan, response)
-            token = response.next_page_token
-            if not token:
-                return
 
     async def apply_tzdata(self) -> TzdataApplied:
         """Switches to the leader's time zone database release, and replans jobs in batches.

@@ -294,21 +294,12 @@ class JobCalls(RunCalls):
             >>> [job.name for job in client.list_jobs(filter="paused=false")]
             ['default/report']
         """
-        token = ""
-        while True:
-            request = job_pb2.ListJobsRequest(
-                parent=parent,
-                filter=filter,
-                page_size=PAGE_SIZE,
-                page_token=token,
-                stale_ok=stale_ok,
-            )
-            page = await self._pool.call(lambda s: s.jobs.ListJobs, request, within=self.timeout)
+        request = job_pb2.ListJobsRequest(
+            parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
+        )
+        async for page in self._pages(lambda s: s.jobs.ListJobs, request):
             for job in page.jobs:
                 yield _convert.from_job(job)
-            token = page.next_page_token
-            if not token:
-                return
 
     async def delete_job(
         self,
@@ -574,14 +565,9 @@ class JobCalls(RunCalls):
             request.from_time.CopyFrom(_convert.timestamp(from_time))
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
-        while True:
-            page = await self._pool.call(
-                lambda s: s.jobs.ListOccurrences, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.jobs.ListOccurrences, request):
             ranges.extend(_convert.read(OccurrenceRange, item) for item in page.ranges)
-            if not page.next_page_token:
-                return ranges
-            request.page_token = page.next_page_token
+        return ranges
 
     async def audit_jobs(
         self,
@@ -608,15 +594,12 @@ class JobCalls(RunCalls):
             request.from_time.CopyFrom(_convert.timestamp(from_time))
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
-        while True:
-            page = await self._pool.call(lambda s: s.jobs.AuditJobs, request, within=self.timeout)
+        async for page in self._pages(lambda s: s.jobs.AuditJobs, request):
             for item in page.audits:
                 part = _convert.read(JobAudit, item)
                 before = audits.get(part.name)
                 audits[part.name] = part if before is None else _joined(before, part)
-            if not page.next_page_token:
-                return list(audits.values())
-            request.page_token = page.next_page_token
+        return list(audits.values())
 
     async def explain(
         self, name: str, time: datetime | str, *, stale_ok: bool = False

@@ -37,15 +37,9 @@ class QueueCalls(ServiceCalls):
             page_size=PAGE_SIZE,
             stale_ok=stale_ok,
         )
-        while True:
-            page = await self._pool.call(
-                lambda s: s.queues.ListQueues, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.queues.ListQueues, request):
             for queue in page.queues:
                 yield _convert.read(Queue, queue)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
 
     async def get_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, stale_ok: bool = False

@@ -58,21 +58,12 @@ class RunCalls(ServiceCalls):
             >>> [run.name for run in client.list_runs("default/report", "state=SUCCEEDED")]
             ['default/report/manual-1']
         """
-        token = ""
-        while True:
-            request = run_pb2.ListRunsRequest(
-                parent=parent,
-                filter=filter,
-                page_size=PAGE_SIZE,
-                page_token=token,
-                stale_ok=stale_ok,
-            )
-            page = await self._pool.call(lambda s: s.runs.ListRuns, request, within=self.timeout)
+        request = run_pb2.ListRunsRequest(
+            parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
+        )
+        async for page in self._pages(lambda s: s.runs.ListRuns, request):
             for run in page.runs:
                 yield _convert.from_run(run)
-            token = page.next_page_token
-            if not token:
-                return
 
     async def watch_runs(
         self, parent: str = "", filter: str = "", from_revision: int = 0

@@ -32,13 +32,9 @@ class UsageCalls(ServiceCalls):
         request = usage_pb2.ListUsageRequest(
             query=query, page_size=USAGE_PAGE_SIZE, stale_ok=stale_ok
         )
-        while True:
-            page = await self._pool.call(lambda s: s.usage.ListUsage, request, within=self.timeout)
+        async for page in self._pages(lambda s: s.usage.ListUsage, request):
             for usage in page.namespaces:
                 yield _convert.read(NamespaceUsage, usage)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
 
     async def get_usage(self, namespace: str, *, stale_ok: bool = False) -> NamespaceUsage:
         """Returns the usage, limits and lateness of a namespace, even if it is unused.
@@ -66,13 +62,9 @@ class UsageCalls(ServiceCalls):
         request = usage_pb2.ListDemandRequest(
             lookahead=wire_duration(duration(lookahead)), page_size=PAGE_SIZE, stale_ok=stale_ok
         )
-        while True:
-            page = await self._pool.call(lambda s: s.usage.ListDemand, request, within=self.timeout)
+        async for page in self._pages(lambda s: s.usage.ListDemand, request):
             for demand in page.queues:
                 yield _convert.read(QueueDemand, demand)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
 
     async def get_demand(
         self, queue: str, *, lookahead: timedelta | str = "5m", stale_ok: bool = False

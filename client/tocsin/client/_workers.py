@@ -27,14 +27,9 @@ class WorkerCalls(ServiceCalls):
         """
         workers: list[WorkerInfo] = []
         request = worker_pb2.ListWorkersRequest(with_lost=with_lost, page_size=PAGE_SIZE)
-        while True:
-            page = await self._pool.call(
-                lambda s: s.workers.ListWorkers, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.workers.ListWorkers, request):
             workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
-            if not page.next_page_token:
-                return workers
-            request.page_token = page.next_page_token
+        return workers
 
     async def list_hosts(self, queue: str = "") -> list[Host]:
         """Returns the roster of one queue or of all, sorted by name. It includes absent hosts.
@@ -45,14 +40,9 @@ class WorkerCalls(ServiceCalls):
         """
         hosts: list[Host] = []
         request = worker_pb2.ListHostsRequest(queue=queue, page_size=PAGE_SIZE)
-        while True:
-            page = await self._pool.call(
-                lambda s: s.workers.ListHosts, request, within=self.timeout
-            )
+        async for page in self._pages(lambda s: s.workers.ListHosts, request):
             hosts.extend(_convert.read(Host, each) for each in page.hosts)
-            if not page.next_page_token:
-                return hosts
-            request.page_token = page.next_page_token
+        return hosts
 
     async def remove_host(
         self, name: str, queue: str = "", *, request_id: str | None = None
