@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Mapping
 from dataclasses import replace
@@ -78,10 +79,16 @@ def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violation
 def values_of(run: Run) -> dict[str, rules.Value]:
     """The values of the parameters that a run's definition declares, in their order.
 
-    A retry with the current definition can declare others than the trigger stored.
+    After a retry with the current definition, the trigger may have stored others, or other types.
     """
     params = run.template.params
-    values = _defaults(params) | json.loads(run.origin.params or b"{}")
+    values, stored = _defaults(params), json.loads(run.origin.params or b"{}")
+    for param in params:
+        if param.name in stored:
+            values[param.name] = stored[param.name]
+            with contextlib.suppress(ValueError):  # before schema 7, a retry did not check them
+                text = rules.text_of(stored[param.name])
+                values[param.name] = rules.typed(rules.ParamType(param.type), text)
     return {param.name: values[param.name] for param in params if param.name in values}
 
 

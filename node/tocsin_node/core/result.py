@@ -32,6 +32,7 @@ class Reason(enum.StrEnum):
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
     RUN_IS_CHILD = "RUN_IS_CHILD"  # it is retried through its parent
     PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
+    PARAMS_CHANGED = "PARAMS_CHANGED"  # the current definition does not allow the run's values
     HOST_TAKEN = "HOST_TAKEN"  # the name belongs to another principal
     HOST_NOT_FOUND = "HOST_NOT_FOUND"
     RUN_LAPSED = "RUN_LAPSED"  # its occurrence is recorded as skipped

@@ -196,7 +196,7 @@ class RunService:
             faults.refuse_if_any()
             if request.validate_only:
                 return run_pb2.CancelRunsResponse(
-                    **await self._would_change(names, retry=False, context=context)
+                    **await self._would_change(names, core_runs.cannot_cancel, context)
                 )
             return run_pb2.CancelRunsResponse(
                 **await self._change_named(
@@ -223,10 +223,13 @@ class RunService:
             self._check_id(request, faults)
             faults.refuse_if_any()
             if request.validate_only:
+                refusal = partial(
+                    core_runs.cannot_retry,
+                    ignore_needs=request.ignore_needs,
+                    current_definition=current,
+                )
                 return run_pb2.RetryRunsResponse(
-                    **await self._would_change(
-                        names, retry=True, context=context, ignore_needs=request.ignore_needs
-                    )
+                    **await self._would_change(names, refusal, context)
                 )
             response = run_pb2.RetryRunsResponse(
                 **await self._change_named(
@@ -352,16 +355,12 @@ class RunService:
     async def _would_change(
         self,
         names: tuple[str, ...],
-        *,
-        retry: bool,
+        refusal: Callable[[State, str], Reason | None],
         context: CallContext,
-        ignore_needs: bool = False,
     ) -> dict[str, Any]:
         """What a change of these names would answer now; nothing is written."""
         await self._fresh(False, context)
         state = self._replica.state
-        cannot_retry = partial(core_runs.cannot_retry, ignore_needs=ignore_needs)
-        refusal = cannot_retry if retry else core_runs.cannot_cancel
         return _counted([_item(name, refusal(state, name)) for name in names])
 
     async def _sweep(
@@ -695,6 +694,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "repeats only the children that did not succeed",
         Reason.PARTS_CHANGED: f"run {name} has parts or hosts that its job no longer has; retry "
         "it with its own definition, or run the job again",
+        Reason.PARAMS_CHANGED: f"run {name} has values that its job's current parameters do not "
+        "allow; retry it with its own definition, or trigger the job again",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
         "count; retry it with its job's current definition",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",

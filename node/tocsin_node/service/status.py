@@ -158,6 +158,7 @@ ANSWERS: Mapping[str, Answer] = {
     "RUN_SUCCEEDED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_LAPSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_IS_CHILD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "PARAMS_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "PARTS_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "HOST_TAKEN": Answer(code_pb2.PERMISSION_DENIED, _nothing),
     "HOST_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Host")),

@@ -3,7 +3,7 @@
 import asyncio
 from datetime import UTC, datetime, timedelta
 
-from tocsin import Cron, Job
+from tocsin import Cron, Job, Param
 
 DAILY = {"schedules": [{"cron": "@daily"}]}
 
@@ -74,3 +74,14 @@ async def test_cancelling_a_backfill_leaves_the_runs_of_another_team(teams):
     assert await states("blue") == ["PENDING"] * 2
     await teams.admin.cancel_backfill("red/a")
     assert await states("blue") == ["CANCELLED"] * 2
+
+
+async def test_a_dry_run_of_a_retry_checks_the_current_definition(teams):
+    admin = teams.admin
+    await admin.create_job(Job(name="red/a", handler="h", queue="red"))
+    run = (await admin.trigger("red/a")).name
+    await admin.cancel_runs([run])
+    await admin.update_job("red/a", params=[Param("customer")])
+    user = await teams.user("operator:red")
+    found = await user.call("RetryRuns", names=[run], current_definition=True, validate_only=True)
+    assert "current parameters" in found.results[0].status.message

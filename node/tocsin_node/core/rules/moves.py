@@ -14,7 +14,7 @@ def is_outdated(state: State, name: str) -> bool:
         return False
     run = state.runs[name]
     job, old = state.job(run.job), run.template
-    if not runs.may_change_definition(state, run):
+    if runs.cannot_change_definition(state, run):
         return False
     return job is not None and (old.queue, old.handler) != (
         job.template.queue,

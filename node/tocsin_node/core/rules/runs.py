@@ -58,6 +58,7 @@ from tocsin_node.core.rules import (
     needs,
     notifications,
     overdue,
+    params,
     reruns,
 )
 from tocsin_node.core.rules import lease as leases
@@ -436,7 +437,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif command.current_definition and not may_change_definition(state, run):
+        elif command.current_definition and cannot_change_definition(state, run):
             continue
         elif _has_room(state, run):
             _retry(state, run, command)
@@ -477,8 +478,8 @@ def cannot_retry(
         return Reason.RUN_NOT_FOUND
     if run.origin.child is not None:
         return Reason.RUN_IS_CHILD
-    if current_definition and not may_change_definition(state, run):
-        return Reason.PARTS_CHANGED
+    if current_definition and (refused := cannot_change_definition(state, run)):
+        return refused
     if not checks.ended(run):
         return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
     if run.state is RunState.SUCCEEDED:
@@ -491,10 +492,13 @@ def cannot_retry(
     return None if _has_room(state, run) else Reason.QUOTA_EXCEEDED
 
 
-def may_change_definition(state: State, run: Run) -> bool:
-    """Whether a run may take its job's current definition. Once split, it keeps its parts."""
+def cannot_change_definition(state: State, run: Run) -> Reason | None:
+    """Why a run cannot take its job's current definition. Once split, it keeps its parts."""
+    spec = state.jobs[run.job].template
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
-    return not is_split or children.may_take(state, run, state.jobs[run.job].template)
+    if is_split and not children.may_take(state, run, spec):
+        return Reason.PARTS_CHANGED
+    return None if state.schema < 7 or params.fits(run, spec) else Reason.PARAMS_CHANGED
 
 
 def _has_room(state: State, run: Run) -> bool:
