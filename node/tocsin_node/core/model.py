@@ -1,9 +1,8 @@
-"""The records that the replicated state is made of: immutable values, no behaviour beyond reading.
+"""The immutable records of the replicated state.
 
-Owns the words for jobs, runs, attempts and leases and their states. Refuses to decide anything:
-transitions are in machine.py. Instants are integer UTC milliseconds and end in `_time_ms`; lengths
-end in `_ms`. Fields are positional on disk (`array_like`): new ones are added at the end, with a
-default, and none is ever removed or reordered.
+They have no behaviour; transitions are in machine.py. Instants are integer UTC milliseconds and end
+in `_time_ms`, and durations end in `_ms`. Fields are stored by position (`array_like`): append new
+ones with a default, and never remove or reorder any.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ CHILD_MARK = "@"  # a child is named {parent}@{part or host}
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An immutable record. Nothing in it refers back to it, hence no garbage collection."""
+    """An immutable record. It is never part of a reference cycle, so the collector ignores it."""
 
 
 class ScheduleKind(enum.StrEnum):
@@ -45,7 +44,7 @@ class Overlap(enum.StrEnum):
 
 
 class Misfire(enum.StrEnum):
-    """What becomes of occurrences noticed later than the grace after their due time."""
+    """How to handle occurrences that are noticed more than the grace period after they were due."""
 
     LATEST = "latest"
     ALL = "all"
@@ -69,8 +68,8 @@ class Cause(enum.StrEnum):
     TRIGGER = "TRIGGER"
     MISFIRE = "MISFIRE"
     AFTER = "AFTER"  # a run of another job has ended
-    BACKFILL = "BACKFILL"  # somebody had occurrences run that never did
-    EVENT = "EVENT"  # a job that its job watches did what is to be notified
+    BACKFILL = "BACKFILL"  # a user requested past occurrences
+    EVENT = "EVENT"  # an event for a subscription
     CHILD = "CHILD"  # a part of its parent, or its parent on one host
 
 
@@ -87,7 +86,7 @@ class AttemptOutcome(enum.StrEnum):
 
 
 class Outcome(enum.StrEnum):
-    """What the ledger says of a nominal time."""
+    """The outcome of a nominal time in the ledger."""
 
     RUN = "RUN"
     COALESCED = "COALESCED"
@@ -96,7 +95,7 @@ class Outcome(enum.StrEnum):
 
 
 class Condition(enum.StrEnum):
-    """After which ends of a run its dependants run."""
+    """Which final states of an upstream run start a dependant."""
 
     SUCCESS = "success"
     FAILURE = "failure"
@@ -104,7 +103,7 @@ class Condition(enum.StrEnum):
 
 
 class After(Record, frozen=True):
-    """Makes a job run after each run of another one that ended so."""
+    """Starts a job after each run of another job that meets the condition."""
 
     job: str
     condition: Condition = Condition.SUCCESS
@@ -126,7 +125,7 @@ class EventKind(enum.StrEnum):
     ATTEMPT_FAILED = "attempt_failed"  # or its lease expired; another attempt follows
     DEAD_LETTER = "dead_letter"  # a run ended as FAILED
     RECOVERED = "recovered"  # the first run that succeeded after that
-    ALERT_RAISED = "alert_raised"  # by the dead-man's switch
+    ALERT_RAISED = "alert_raised"  # see rules/alerts.py
     ALERT_CLEARED = "alert_cleared"  # by a run that succeeded
     OVERDUE = "overdue"  # see rules/overdue.py
     AUTO_PAUSED = "auto_paused"  # see rules/brakes.py
@@ -150,10 +149,10 @@ ALARM_WATCHERS = ""  # the key in `State.subscriptions` of those that want alarm
 
 
 class Notify(Record, frozen=True):
-    """Makes a job a subscription: each such event of the jobs it watches makes a run of it."""
+    """Makes a job a subscription: each matching event of a watched job creates a run of it."""
 
     events: tuple[EventKind, ...]  # sorted
-    jobs: tuple[str, ...] = ()  # full names, sorted; none: all of its namespace
+    jobs: tuple[str, ...] = ()  # full names, sorted; empty: its whole namespace
     after_failures: Annotated[int, Since(6)] = 0  # one dead letter per streak this long; 0: each
     summary_ms: Annotated[int, Since(6)] = 0  # the least time between its runs; 0: one per event
 
@@ -168,12 +167,12 @@ class Period(Record, frozen=True):
 
 
 class Event(Record, frozen=True):
-    """What a run of a subscription tells of."""
+    """The event that a run of a subscription delivers."""
 
     kind: EventKind
     job: str
     uid: int  # of that job
-    run: str  # that it is about, or empty
+    run: str  # the run concerned, or empty
     index: int  # log index of the entry that caused it
     time_ms: int
     attempt: int = 0  # that failed or succeeded
@@ -196,7 +195,7 @@ class Alarm(Record, frozen=True):
 
 
 class Dropped(Record, frozen=True):
-    """Events that a subscription was not told of, since too many waited."""
+    """Counts the events that a subscription lost because too many of its runs were waiting."""
 
     job: str  # the subscription
     count: int
@@ -205,7 +204,7 @@ class Dropped(Record, frozen=True):
 
 
 class Schedule(Record, frozen=True):
-    """One schedule of a job, as the user wrote it; schedule.py in the shell gives it meaning."""
+    """One schedule of a job. The `schedule` package evaluates it."""
 
     kind: ScheduleKind
     cron: str = ""
@@ -216,15 +215,15 @@ class Schedule(Record, frozen=True):
     dst_fold: str = "auto"  # auto | first | second | both
     start_time_ms: int | None = None
     end_time_ms: int | None = None
-    # Which rules its zone had when it was planned, see zones.py: the release that brought them;
-    # "" before that was kept, and where it makes no difference.
+    # The tzdata release of the zone rules that it was planned with; see rules/zones.py. Empty if it
+    # depends on no rules, or was stored before rules were recorded.
     rules: str = ""
-    # What a change of the rules left over, both in UTC seconds and in order: instants that are no
-    # occurrences, since their local times were decided before, and instants that are, since the
-    # new ones of their local times had passed.
+    # Corrections after a tzdata update, as sorted UTC seconds. `decided_s` must not fire, because
+    # their local times already have. `late_s` must fire, because the update moved their local times
+    # into the past.
     decided_s: tuple[int, ...] = ()
     late_s: tuple[int, ...] = ()
-    # What that followed from, if there was any: the mark, and the rules that had led to it.
+    # The mark and the release of the old rules from which those corrections were computed.
     mark_s: int = 0
     decided_by: str = ""
 
@@ -245,7 +244,7 @@ class Window(Record, frozen=True):
 
 
 class CalendarSpec(Record, frozen=True):
-    """When jobs that name the calendar do not run; schedule/exclusion.py gives it meaning."""
+    """The times that a calendar excludes. schedule/exclusion.py evaluates it."""
 
     time_zone: str = "UTC"
     dates: tuple[Dates, ...] = ()
@@ -264,7 +263,7 @@ class ZoneRules(Record, frozen=True):
 
 
 class Calendar(Record, frozen=True):
-    """A named exclusion calendar. While jobs name it, it is there."""
+    """A named exclusion calendar. It cannot be deleted while a job refers to it."""
 
     name: str  # namespace/calendar
     uid: int  # log index of its creation
@@ -275,37 +274,37 @@ class Calendar(Record, frozen=True):
 
 
 class OnExcluded(enum.StrEnum):
-    """What becomes of an occurrence whose nominal time is excluded."""
+    """How to handle an occurrence whose nominal time is excluded."""
 
     SKIP = "skip"
     NEXT = "next"  # due at the next instant that is not excluded
 
 
 class WideKind(enum.StrEnum):
-    """What a wide change does to each job or run; see wide.py."""
+    """The kinds of bulk operation; see rules/bulk.py."""
 
     CALENDAR = "calendar"
     TZDATA = "tzdata"
-    BACKFILL = "backfill"  # carried through by leader/backfills.py
+    BACKFILL = "backfill"  # driven by leader/backfills.py
 
 
 class BulkOperation(Record, frozen=True):
-    """A change of many jobs or runs, in bounded entries; see wide.py."""
+    """A change to many jobs or runs, applied in bounded log entries; see rules/bulk.py."""
 
     id: int  # log index of the entry that began it
     kind: WideKind
-    subject: str  # what it is about: the name of a calendar, or a release of the zone database
-    time_ms: int  # the planning instant: what came due up to it is decided as it was before
-    total: int  # how many jobs or runs it was about when it began
-    done: int = 0  # how many it has reached
-    cursor: str = ""  # all whose names sort up to here are done
-    end_time_ms: int | None = None  # None: it goes on
+    subject: str  # a calendar's name, a tzdata release, or a backfill's `Order`
+    time_ms: int  # the planning time; occurrences up to it follow the old plan
+    total: int  # jobs or runs affected, as counted at the start
+    done: int = 0  # how many are finished
+    cursor: str = ""  # names up to this one are finished
+    end_time_ms: int | None = None  # None while it is active
 
 
 class RetryPolicy(Record, frozen=True):
     max_attempts: int = 3
     initial_backoff_ms: int = 10_000
-    multiplier_permille: int = 2_000  # whole numbers, so that every machine computes the same wait
+    multiplier_permille: int = 2_000  # an integer, so that replicas agree
     max_backoff_ms: int = 3_600_000
     non_retryable_errors: tuple[str, ...] = ()
 
@@ -335,7 +334,7 @@ class FanOut(Record, frozen=True):
 
 
 class JobSpec(Record, frozen=True):
-    """What a user defines; a job's version names one of these for ever."""
+    """A job's definition. Each version of a job has one, which never changes."""
 
     handler: str
     payload: bytes = b""
@@ -352,17 +351,17 @@ class JobSpec(Record, frozen=True):
     attempt_timeout_ms: int = DAY_MS
     priority: int = 5
     labels: tuple[tuple[str, str], ...] = ()  # sorted by key
-    start_deadline_ms: int | None = None  # after the due time; not started by then: never
-    max_runs: int = 0  # occurrences that ran or were covered, until the job is finished; 0: no end
+    start_deadline_ms: int | None = None  # a run must start within this of its due time
+    max_runs: int = 0  # limit on `Job.run_count`; 0: none
     max_concurrent_runs: int = 0  # 0: any number
     concurrency_key: str = ""  # shared by jobs of one namespace
     max_concurrent_per_key: int = 0
-    after: tuple[After, ...] = ()  # each end of their runs makes a run of this job
-    must_succeed_within_ms: int = 0  # else an alert is raised; 0: it need not
+    after: tuple[After, ...] = ()  # upstream jobs whose ended runs start this one
+    must_succeed_within_ms: int = 0  # otherwise an alert is raised; 0: no deadline
     exclusions: tuple[str, ...] = ()  # calendars, namespace/calendar, sorted
     on_excluded: OnExcluded = OnExcluded.SKIP
-    calendars: tuple[int, ...] = ()  # the version of each of them that it was planned under
-    notify: Notify | None = None  # it is a subscription; see notices.py
+    calendars: tuple[int, ...] = ()  # the version of each calendar that it was planned with
+    notify: Notify | None = None  # set for a subscription; see rules/notifications.py
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished ones; 0: `Limits.runs_per_job`
     uncounted_drains: Annotated[int, Since(6)] = 0  # per run
@@ -384,9 +383,9 @@ class JobSpec(Record, frozen=True):
 
 
 class AlertState(Record, frozen=True):
-    """Where a job's dead-man's switch stands."""
+    """The state of a job's `must_succeed_within` deadline."""
 
-    from_ms: int  # when the definition began to ask for it
+    from_ms: int  # when the deadline was set or last changed
     last_success_ms: int | None = None
     alert_time_ms: int | None = None  # None: no alert
     alert_index: int = 0  # log index of the alert
@@ -401,30 +400,28 @@ class Job(Record, frozen=True):
     version: int  # log index of its last change
     create_time_ms: int
     update_time_ms: int
-    anchor_time_ms: int  # `every` without a start counts from here; edits leave it alone
-    version_mark_time_ms: int  # the mark that the present version began with
+    anchor_time_ms: int  # the origin of `every` without a start; unchanged by edits
+    version_mark_time_ms: int  # the mark when the current version began
     mark_time_ms: int  # every nominal time up to here is decided
     next_time_ms: int | None = None  # next nominal time; None: no further one
-    due_time_ms: int | None = None  # that plus jitter
+    due_time_ms: int | None = None  # `next_time_ms` plus jitter
     paused: bool = False
     pause_note: str = ""
     deleted: bool = False  # a tombstone: kept until its last lease ends
     run_count: int = 0  # occurrences that got a run of their own or were covered
     payload: bytes = b""
-    watch: AlertState | None = None  # None: it need not succeed within any time
+    watch: AlertState | None = None  # None without `must_succeed_within`
 
     @property
     def spec(self) -> JobSpec:
-        """The whole definition. It is put together each time: what needs no payload reads
-        `template`.
-        """
+        """The definition with its payload. Reading `template` is cheaper."""
         if not self.payload:
             return self.template
         return msgspec.structs.replace(self.template, payload=self.payload)
 
     @property
     def alert_due_ms(self) -> int | None:
-        """When it must have succeeded again, or an alert is raised; None: never, or it is."""
+        """When an alert is due unless a run succeeds. None if there is one, or no deadline."""
         if self.watch is None or self.watch.alert_time_ms is not None or self.deleted:
             return None
         since_ms = self.watch.last_success_ms
@@ -433,7 +430,7 @@ class Job(Record, frozen=True):
 
     @property
     def is_watched(self) -> bool:
-        """Whether the end of a run matters to its alert, its finish deadline or its brake."""
+        """Whether the job has a success deadline, a finish deadline or an automatic pause."""
         spec = self.template
         return self.watch is not None or spec.finish_within_ms > 0 or spec.pause_after_failures > 0
 
@@ -444,7 +441,7 @@ class Job(Record, frozen=True):
 
     @property
     def finished(self) -> bool:
-        """Whether it had nominal times to come, and has none any more."""
+        """Whether the job has schedules, but no further nominal time."""
         return bool(self.template.schedules) and self.next_time_ms is None
 
 
@@ -471,10 +468,10 @@ class Lease(Record, frozen=True):
     token: int  # log index of the grant
     attempt: int
     worker_id: str
-    instance_id: str  # the worker process; nobody else may speak for the lease
+    instance_id: str  # the only worker process that may use the lease
     grant_time_ms: int
     duration_ms: int
-    used_ms: int = 0  # without a heartbeat, as leaders have logged it; a new one grants the rest
+    used_ms: int = 0  # logged time without a heartbeat; a new leader waits for the rest
 
 
 class Attempt(Record, frozen=True):
@@ -494,9 +491,9 @@ class Attempt(Record, frozen=True):
 
 
 class RefusedReport(Record, frozen=True):
-    """A report that came after its lease was over."""
+    """A report that arrived after its lease had ended."""
 
-    token: int  # that it carried
+    token: int  # in the report
     index: int  # log index of the refusal
     time_ms: int
 
@@ -552,7 +549,7 @@ class Host(Record, frozen=True):
 
 
 class Origin(Record, frozen=True):
-    """Why there is a run, and for what; one object for the runs that one entry makes alike."""
+    """Why a run exists, and for which times. Similar runs of one entry share this object."""
 
     cause: Cause
     nominal_time_ms: int | None
@@ -562,9 +559,9 @@ class Origin(Record, frozen=True):
     covers_from_ms: int | None = None
     covers_to_ms: int | None = None
     covers_count: int = 0
-    payload: bytes | None = None  # in place of the definition's
+    payload: bytes | None = None  # overrides the definition's
     upstream: str = ""  # the run that this one comes after
-    event: Event | None = None  # what it tells of, as a run of a subscription
+    event: Event | None = None  # set for a run of a subscription
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
     # The period of the upstream run. It is no occurrence of this job, which has no nominal time.
     inherited: Annotated[Period | None, Since(6)] = None
@@ -592,7 +589,7 @@ class Origin(Record, frozen=True):
 
 
 class RunProgress(Record, frozen=True):
-    """How far a run is; one object for the runs that one entry brings there alike."""
+    """The changing part of a run. Runs with equal progress may share this object."""
 
     revision: int  # log index of the last change
     state: RunState = RunState.PENDING
@@ -605,18 +602,18 @@ class RunProgress(Record, frozen=True):
     end_index: int = 0  # log index of the entry that ended it
     reason: str = ""
     cancel_requested: bool = False
-    checkpoint: bytes = b""  # what the newest attempt that saved any left for the next one
-    release_count: int = 0  # assignments given back unstarted
+    checkpoint: bytes = b""  # the latest one saved, for the next attempt
+    release_count: int = 0  # assignments that were returned without starting
     refused_count: int = 0  # reports refused because their token was stale
     refused: tuple[RefusedReport, ...] = ()  # the last few
-    hand_retry_count: int = 0  # times it was made to wait again after its end
+    hand_retry_count: int = 0  # manual retries
     drain_count: Annotated[int, Since(6)] = 0  # uncounted drains; each allows one more attempt
     released_to_ms: Annotated[int, Since(6)] = 0  # its needs are met for its times up to here
     family: Annotated[Family | None, Since(6)] = None  # of a parent that has ever started
 
 
 class Run(Record, frozen=True):
-    """What is its own, and what it shares with others; that reads as if it was its own."""
+    """One execution of a job. Its properties expose the fields of `origin` and `stage`."""
 
     name: str  # namespace/job/20261129T070000Z or namespace/job/manual-<request id>
     job: str
@@ -769,26 +766,26 @@ class Run(Record, frozen=True):
 
 
 class Range(Record, frozen=True):
-    """Neighbouring nominal times of one job that were decided alike, both ends inclusive."""
+    """Consecutive nominal times of one job with the same outcome. Both ends are inclusive."""
 
     from_ms: int
     to_ms: int
-    count: int  # exact up to 1,000 at a time, a floor beyond
+    count: int  # a lower bound if one decision covered over 1,000
     outcome: Outcome
-    run: str  # the covering run, for COALESCED; for RUN, one that a start deadline may still end
+    run: str  # COALESCED: the covering run. RUN: a run that may still miss its start deadline
     reason: str
     version: int
     index: int  # log index of the entry that decided the last of them
 
 
 class Fence(Record, frozen=True):
-    """The highest fencing token that was shown for a resource."""
+    """The highest fencing token presented for a resource."""
 
     resource: str
     token: int
     run: str
     update_time_ms: int
-    end_time_ms: int  # when it is forgotten
+    end_time_ms: int  # when it expires
 
 
 class Span(Record, frozen=True):
@@ -800,7 +797,7 @@ class Span(Record, frozen=True):
 
 
 class Term(Record, frozen=True):
-    """A leader's time in office."""
+    """A Raft term, recorded by its leader's first entry."""
 
     term: int
     index: int  # log index of its first entry
@@ -809,12 +806,12 @@ class Term(Record, frozen=True):
 
 
 class Restored(Record, frozen=True):
-    """What is known of the cluster's restore from a backup."""
+    """The cluster's latest restore from a backup."""
 
     index: int  # log index of the entry that ended every lease
     time_ms: int
-    in_flight_count: int  # leases that were alive in the backup
-    in_flight: tuple[str, ...]  # names of their runs; the first of them if there are very many
+    in_flight_count: int  # live leases in the backup
+    in_flight: tuple[str, ...]  # names of their runs, up to `IN_FLIGHT_MAX`
 
 
 def release_order(release: str) -> tuple[str, int, str]:
@@ -823,17 +820,17 @@ def release_order(release: str) -> tuple[str, int, str]:
 
 
 class TimeBase(Record, frozen=True):
-    """Where cluster time came from, when a leader last said so."""
+    """The source of cluster time, as a leader last recorded it."""
 
     source: str
-    node_id: str  # whose wall clock was trusted, if so
-    forward_ms: int  # by how much it was set forward then
+    node_id: str  # the node whose wall clock was trusted, if any
+    forward_ms: int  # how far cluster time jumped forward
     index: int
     time_ms: int
 
 
 class ScopeKind(enum.StrEnum):
-    """What runs are counted in while they are held."""
+    """The kinds of scope in which leases are counted and limited."""
 
     QUEUE = "queue"
     NAMESPACE = "namespace"
@@ -850,9 +847,9 @@ class ScopeLimits(Record, frozen=True):
     kind: ScopeKind  # QUEUE or NAMESPACE
     name: str
     version: int  # log index of its last change
-    max_held: int = 0  # runs held at once; 0: any number
+    max_held: int = 0  # concurrent leases; 0: no limit
     rate_runs: int = 0  # grants per interval; 0: no rate
-    burst: int = 1  # grants that may come at once after a silence
+    burst: int = 1  # size of the token bucket
     paused: bool = False  # no grants
     note: str = ""  # who paused it and why
     level: int = 0  # of the bucket, see limits.py
@@ -862,7 +859,7 @@ class ScopeLimits(Record, frozen=True):
 
 
 class Limits(Record, frozen=True):
-    """Bounds that every replica applies alike: the leader's configuration, carried in the log."""
+    """The leader's configured limits. They are logged, so that all replicas apply the same ones."""
 
     jobs: int = 1_000_000
     jobs_per_namespace: int = 1_000_000
@@ -885,7 +882,7 @@ class ByteLimits(Record, frozen=True):
 
 
 class Request(Record, frozen=True):
-    """What is kept of an accepted request, so that its repeat is answered, not done again."""
+    """The record of an accepted request, which keeps a repeat from being applied again."""
 
     digest: bytes
     subject: str  # name of the job or run it made or changed
@@ -900,7 +897,7 @@ def namespace_of(name: str) -> str:
 
 @functools.lru_cache(maxsize=10_000)
 def utc_name(time_ms: int) -> str:
-    """Gives a whole-second instant its name in run ids: 20261129T070000Z."""
+    """Formats a whole-second instant for a run name: 20261129T070000Z."""
     return datetime.fromtimestamp(time_ms // SECOND_MS, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
@@ -916,15 +913,15 @@ def idempotency_key(run: Run) -> str:
 
 
 def first_stage(origin: Origin) -> RunProgress:
-    """Where a new run waits until it is due."""
+    """The progress of a new run, which is pending until it is due."""
     return RunProgress(origin.create_index, ready_time_ms=origin.due_time_ms)
 
 
 def new_run(job: Job, name: str, origin: Origin, stage: RunProgress | None = None) -> Run:
-    """A run by the present definition of a job.
+    """A new run with the job's current definition.
 
     Args:
-        stage: `first_stage`, as one object for runs that begin alike.
+        stage: a shared result of `first_stage`.
     """
     return Run(
         name, job.name, job.uid, job.version, origin, stage or first_stage(origin), job.template
@@ -932,5 +929,5 @@ def new_run(job: Job, name: str, origin: Origin, stage: RunProgress | None = Non
 
 
 def changed(run: Run, **changes: Any) -> Run:
-    """The run at another stage."""
+    """A copy of the run with these fields of its `stage` changed."""
     return msgspec.structs.replace(run, stage=msgspec.structs.replace(run.stage, **changes))

@@ -24,9 +24,9 @@ from tocsin_node.core.rules import capacity, holds, overdue, ties
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-DEPENDANTS_MAX = 1_000  # jobs that run after one job: each end of its runs makes that many
-UPSTREAM_MAX = 1_000  # jobs that one job comes after, over all generations
-LAST_PART_CHARS_MAX = 80  # of the run before, as it is in the name of the run after
+DEPENDANTS_MAX = 1_000  # per upstream job; bounds the runs that one ended run creates
+UPSTREAM_MAX = 1_000  # direct and indirect upstream jobs of one job
+LAST_PART_CHARS_MAX = 80  # a longer upstream run name is hashed in the dependant's name
 
 _ENDS = {RunState.SUCCEEDED: Condition.SUCCESS, RunState.FAILED: Condition.FAILURE}
 
@@ -40,7 +40,7 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
     """Why a definition may not depend on the jobs or the queue that it names; None if it may.
 
     Args:
-        before: the definition that it replaces. What that one named may have been deleted since.
+        before: the definition that it replaces. Jobs that it already named need not exist.
     """
     if state.sharding.shards and (refused := ties.job_refusal(state, name, spec)) is not None:
         return refused
@@ -73,9 +73,9 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
 
 
 def _upstream_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Follows what a definition depends on, generation by generation: never back to itself.
+    """Rejects a definition that forms a cycle or has too many upstream jobs.
 
-    Every new cycle goes through the new definition, so this finds each.
+    Any new cycle passes through the new definition, so searching from there is enough.
     """
     seen = dict.fromkeys(upstream_jobs(spec))
     queue = list(seen)

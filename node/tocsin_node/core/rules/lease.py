@@ -1,7 +1,7 @@
-"""The rules of leases: who may be granted a run, and what the end of a lease means for it.
+"""Decides which runs may be granted, and what the end of a lease does to its run.
 
-A lease's fencing token is the log index of its grant. Core knows no expiry time: the leader judges
-that a lease is overdue and says so by a command that names the token.
+A lease's fencing token is the log index of its grant. The state has no expiry time: the leader
+detects an overdue lease, and proposes a command that names its token.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
-RELEASES_MAX = 3  # further assignments given back unstarted use an attempt each
+RELEASES_MAX = 3  # after this many, a returned assignment uses an attempt
 RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest wait that a handler can ask for
 ATTEMPTS_KEPT = 20  # finished attempts in a run's record
 REFUSED_KEPT = 5  # refused reports in a run's record
 DRAINING = "draining"  # the error kind of an attempt that a drain stopped
 
-# Looking up a member of an enumeration costs more than what is done with it.
+# Globals are faster than enum attributes.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
 _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
 
@@ -92,10 +92,10 @@ def excluded_by(state: State, run: Run) -> str | None:
 
 
 def deadline_ms(state: State, run: Run) -> int | None:
-    """The last instant at which a run may start that never did; None: any.
+    """The start deadline of a run that has never started; None if none applies.
 
-    Counted from the due time of the newest occurrence that the run covers, or from its release if
-    it has needs. Whoever retries a run by hand wants it late rather than never.
+    It counts from the due time of the newest occurrence that the run covers, or from its release if
+    it has needs. Manual retries and backfills have none.
     """
     after_ms = run.template.start_deadline_ms
     if after_ms is None or run.state is not RunState.PENDING:
@@ -118,7 +118,7 @@ def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
 
 
 def granted(stage: RunProgress, lease: Lease, *, index: int) -> RunProgress:
-    """Where runs are that were at a stage, and that a worker holds under a new token."""
+    """A run's progress after a grant."""
     return replace(
         stage,
         state=_LEASED,
@@ -140,7 +140,7 @@ def end_attempt(
     error_message: str = "",
     details: bytes = b"",
 ) -> Run:
-    """The run without its lease, the attempt written down; the caller sets what follows."""
+    """Ends the lease and records the attempt. The caller sets the run's next state."""
     assert run.lease is not None, "only a live lease can end"
     attempt = Attempt(
         run.lease.attempt,
@@ -158,7 +158,7 @@ def end_attempt(
 
 
 def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) -> RunProgress:
-    """Where runs are that were at a stage, and whose attempts ended well."""
+    """A run's progress after a successful attempt."""
     lease = stage.lease
     assert lease is not None, "only a live lease can end"
     attempt = Attempt(
@@ -191,7 +191,7 @@ def _with(attempts: tuple[Attempt, ...], newest: Attempt) -> tuple[Attempt, ...]
 
 
 def refuse(run: Run, *, token: int, now_ms: int, index: int) -> Run:
-    """The run after a report about it that came too late."""
+    """Records a report that arrived after its lease had ended."""
     refused = (*run.refused, RefusedReport(token, index, now_ms))[-REFUSED_KEPT:]
     return changed(run, refused_count=run.refused_count + 1, refused=refused, revision=index)
 
@@ -205,14 +205,14 @@ def finish(run: Run, end: RunState, *, now_ms: int, index: int, reason: str = ""
         end_time_ms=now_ms,
         end_index=index,
         revision=index,
-        checkpoint=run.checkpoint if end is RunState.FAILED else b"",  # it may be tried again
+        checkpoint=run.checkpoint if end is RunState.FAILED else b"",  # for a manual retry
     )
 
 
 def after_failure(
     state: State, run: Run, *, index: int, retryable: bool, retry_after_ms: int = 0
 ) -> Run:
-    """What follows a failed or expired attempt: another one later, or the end of the run."""
+    """Schedules a retry after a failed or expired attempt, or ends the run."""
     failed = run.attempts[-1]
     cause = failed.error_kind or str(failed.outcome)
     if run.cancel_requested:
@@ -257,10 +257,10 @@ def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
 
 
 def release(state: State, run: Run, *, index: int, reason: str) -> Run:
-    """The run after an assignment was given back unstarted: ready again, the attempt not used.
+    """Makes a run ready again, and refunds its attempt, after a worker returned it unstarted.
 
-    Past `RELEASES_MAX` the attempt counts, so that a worker that never starts anything cannot keep
-    a run from ever reaching its dead letter.
+    After `RELEASES_MAX` returns the attempt counts, so that a worker which never starts anything
+    cannot keep a run from failing.
     """
     counts = run.release_count >= RELEASES_MAX
     ended = end_attempt(

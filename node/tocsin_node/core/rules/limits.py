@@ -1,11 +1,9 @@
-"""How many runs are held at once, and how fast they are given out: by queue, namespace, job, key.
+"""Concurrency and rate limits of queues, namespaces, jobs and concurrency keys.
 
-Owns setting and reading limits: which scopes a run is counted in, what each allows, and why a run
-has to wait. It is asked in the very entry that grants, so limits are exact across leader changes.
-Refuses to count: `State.held_in` follows from the leases. Rates are token buckets in whole numbers,
-filled by cluster time, so every replica finds the same level: a bucket is measured in parts, of
-which a millisecond puts in as many as the rate has runs, and a grant takes out as many as its
-interval has milliseconds. So any rate is kept exactly.
+Limits are checked in the entry that grants, so they are exact across leader changes. A "gate" is
+the stored settings of a queue or namespace. Rates are integer token buckets that fill with cluster
+time, so replicas agree: each millisecond adds `rate_runs` units, and a grant takes
+`rate_interval_ms` units.
 """
 
 from __future__ import annotations
@@ -89,12 +87,11 @@ def _first_limit(scopes: Applicable, now_ms: int) -> tuple[Scope, str] | None:
 
 
 def most_held(state: State, run: Run, scope: Scope) -> int:
-    """How many runs a scope may hold at once, as far as a run is concerned; 0: any number.
+    """A scope's concurrency limit for a run; 0 means none.
 
-    A job's limits are those of its present definition, so that a change applies to what already
-    waits, and all runs that wait for the same thing wait for the same number. A concurrency key has
-    the lowest limit that a definition gives which names it. Runs whose job has left the key since
-    bring the limit of their own.
+    A job's limits come from its current definition, so an edit also applies to waiting runs. A
+    concurrency key has the lowest limit of the definitions that name it. A run whose job has since
+    changed its key also applies its own limit.
     """
     kind, _ = scope
     if kind in _GATED:
@@ -111,13 +108,13 @@ def most_held(state: State, run: Run, scope: Scope) -> int:
 
 
 def level(gate: ScopeLimits, now_ms: int) -> int:
-    """What a bucket holds at an instant, in parts of which a grant takes `rate_interval_ms`."""
+    """A bucket's level at an instant. A grant takes `rate_interval_ms` units."""
     filled = gate.level + max(0, now_ms - gate.level_time_ms) * gate.rate_runs
     return min(filled, gate.burst * gate.rate_interval_ms)
 
 
 def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
-    """When a bucket holds enough for a grant: now, or the first millisecond at which it does."""
+    """The first millisecond from now at which a bucket has enough for a grant."""
     missing = gate.rate_interval_ms - level(gate, now_ms)
     return now_ms if missing <= 0 else now_ms - (-missing // gate.rate_runs)
 
@@ -194,7 +191,7 @@ def set_gate(state: State, command: SetGate) -> Result:
 
 
 def put_settings(state: State, gate: ScopeLimits) -> ScopeLimits:
-    """Stores limits. An existing bucket keeps its level, so that a change gives nothing away."""
+    """Stores limits. An existing bucket keeps its level, so that an edit allows no extra burst."""
     old = state.gates.get((gate.kind, gate.name))
     full = left = gate.burst * gate.rate_interval_ms
     if old is not None and old.rate_runs:

@@ -1,12 +1,9 @@
-"""Notifications: events of jobs that make runs of the subscriptions which watch them.
+"""Turns events of jobs into runs of the subscriptions that watch them.
 
-A subscription is a job that runs when something happens to other jobs. Its run is made in the entry
-that causes the event, so none is lost or made twice when a leader dies in between, and it reaches a
-worker as every run does: under a lease, with retries and a dead letter of its own. Nothing that
-happens to a subscription is an event, so a notification that fails never makes another one. How
-many wait is bounded for each subscription; what is over the bound is counted, and so seen.
-
-Costs one test per ended run while there is no subscription.
+A subscription is a job. Its run is created in the entry that causes the event, so a leader change
+can neither lose nor repeat it, and is leased and retried like any other. Subscriptions raise no
+events themselves, so a failed notification cannot cause another. Events beyond a subscription's
+limit of waiting runs are dropped and counted.
 """
 
 from __future__ import annotations
@@ -42,10 +39,10 @@ from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-SUBSCRIPTIONS_MAX = 100  # that watch one job, or one namespace: each event makes that many runs
-WAITING_MAX = 1_000  # runs of one subscription that have not ended
+SUBSCRIPTIONS_MAX = 100  # per watched job or namespace; bounds the runs of one event
+WAITING_MAX = 1_000  # unfinished runs of one subscription
 RESERVED = 100  # of those, how many ignore the limit on pending runs
-ERROR_CHARS_MAX = 1_024  # of an error's message that an event carries
+ERROR_CHARS_MAX = 1_024  # of the error message in an event
 
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
 _OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
@@ -53,7 +50,7 @@ _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptO
 
 
 def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Why a definition may not subscribe as it says, or follow what it follows; None if it may."""
+    """Rejects a subscription beyond the limit, and a job that runs after a subscription."""
     for after in spec.after:
         upstream = state.job(after.job)
         if upstream is not None and upstream.template.notify is not None:
@@ -79,7 +76,7 @@ def _chained(name: str) -> Rejected:
 
 
 def attempt_ended(state: State, run: Run) -> None:
-    """Takes note of a run that waits for another attempt, if one has just failed."""
+    """Raises `attempt_failed` if this entry failed an attempt that will be retried."""
     if run.state is not RunState.RETRY_WAIT or not run.attempts or run.origin.child is not None:
         return
     last = run.attempts[-1]
@@ -88,7 +85,7 @@ def attempt_ended(state: State, run: Run) -> None:
 
 
 def run_ended(state: State, run: Run, streak: int) -> None:
-    """Takes note of a run that has just ended, and extended or ended a streak of failures."""
+    """Raises `dead_letter` or `recovered` for an ended run, given its streak of failures."""
     if run.state is RunState.FAILED:
         if _watched(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)
@@ -104,7 +101,7 @@ def alert_raised(state: State, job: Job) -> None:
 
 
 def alert_cleared(state: State, run: Run) -> None:
-    """Takes note of a success that put an end to an alert."""
+    """Raises `alert_cleared` for the successful run that ended an alert."""
     _tell(state, EventKind.ALERT_CLEARED, run)
 
 
@@ -155,7 +152,7 @@ def _has_room(state: State, name: str, event: Event) -> bool:
 
 
 def _watched(state: State, name: str) -> Job | None:
-    """The job, if what happens to it can be an event."""
+    """The job, unless it is deleted or a subscription; those raise no events."""
     job = state.job(name)
     return None if job is None or job.template.notify is not None else job
 

@@ -1,8 +1,8 @@
-"""What becomes of a run: granted, completed, released, expired, cancelled, retried, forgotten.
+"""Grants, completes, releases, expires, cancels and retries runs.
 
-Owns the transitions that machine.py draws. Grants and successes take a batch of any runs; a single
-command is a batch of one. lease.py defines what becomes of leases and attempts. Runs are created by
-occurrences.py, jobs.py and backfill.py.
+machine.py has a diagram of these transitions. Grants and successes are applied in batches; a single
+command is a batch of one. lease.py handles leases and attempts. Runs are created in occurrences.py,
+jobs.py, backfill.py, dependants.py and elsewhere.
 """
 
 from __future__ import annotations
@@ -80,14 +80,14 @@ from tocsin_node.core.store.runs import (
 )
 from tocsin_node.core.store.state import State
 
-_SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
+_SUCCEEDED = AttemptOutcome.SUCCEEDED  # a global is faster than an enum attribute
 _ALLOW = Overlap.ALLOW
 _BACKFILL = Cause.BACKFILL
 _FAILED = RunState.FAILED
-_RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
+_RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time
 CHECKPOINT_BYTES_MAX = 16 * 1024
 HISTORY_STEP = 2_000  # runs; the job cleaner proposes further steps
-DEADLINE = "deadline"  # why the ledger says SKIPPED of what started too late
+DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 LAPSED = "start deadline passed"
 
 
@@ -158,7 +158,7 @@ def _leased(
     is_new = before.revision == run.origin.create_index and not (
         before.last_token or before.hand_retry_count or before.refused_count
     )
-    key = before.ready_time_ms, duration_ms  # all that new runs can differ in
+    key = before.ready_time_ms, duration_ms  # new runs differ in nothing else
     after = first_attempts.get(key) if is_new else None
     if after is None:
         holder = group.worker_id, group.instance_id
@@ -237,7 +237,7 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
 
 
 def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
-    """The same report twice is acknowledged; any other report without the live lease is refused."""
+    """Acknowledges a repeated report, and rejects any other that lacks the live lease."""
     for attempt in reversed(run.attempts):
         if attempt.token == token and attempt.outcome is outcome:
             return Applied(run, repeated=True)
@@ -267,7 +267,7 @@ def expire(state: State, command: Expire) -> Result:
 
 
 def end_lease(state: State, run: Run, why: str = "") -> Run:
-    """The run after its lease has ended without a report, which uses the attempt."""
+    """Ends a lease without a report, which uses up the attempt. Returns the run."""
     ended = leases.end_attempt(
         run,
         AttemptOutcome.LEASE_EXPIRED,
@@ -319,7 +319,7 @@ def fail_unmet(state: State, command: FailUnmet) -> Result:
 
 
 def _close_ranges(state: State, run: Run) -> None:
-    """No start deadline can end the run any more, so the ledger's RUN is final."""
+    """Makes the ledger's RUN final, once the run can no longer miss its start deadline."""
     awaits = run.awaits_needs and run.template.start_deadline_ms is not None
     if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
         rewrite_ranges(
@@ -333,7 +333,7 @@ def _close_ranges(state: State, run: Run) -> None:
 
 
 def lease_used(state: State, command: LeaseUsed) -> Result:
-    """Ends nothing: what is used up, the leader says by an Expire."""
+    """Records a lease's time without a heartbeat. Only `Expire` ends the lease."""
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
@@ -377,7 +377,7 @@ def cancel_runs(state: State, command: CancelRuns) -> Result:
 
 
 def cannot_cancel(state: State, name: str) -> Reason | None:
-    """Why a run cannot be asked to end; None when it can."""
+    """Why a run cannot be cancelled; None if it can."""
     run = state.runs.get(name)
     if run is None:
         return Reason.RUN_NOT_FOUND
@@ -403,13 +403,13 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
 
 
 def _refusals_text(refusals: Sequence[Reason | None]) -> str:
-    """What became of each run of a request, as counts in their order: `3+ 1RUN_NOT_FOUND`."""
+    """Run-length encodes the outcomes of a request, as in `3+ 1RUN_NOT_FOUND`."""
     marks = ["+" if reason is None else str(reason) for reason in refusals]
     return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
 
 
 def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
-    """The answer to a request about many runs, as it was given first."""
+    """The original result of a repeated request about several runs."""
     if isinstance(known, Rejected):
         return known
     refusals: list[Reason | None] = []
@@ -449,16 +449,16 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
     )
     request = replace(known, subject=swept.words())
     if request_id in state.requests:
-        state.requests[request_id] = request  # it keeps its age
+        state.requests[request_id] = request  # keeps its position in the eviction order
     else:
         state.requests.remember(request_id, request, state.limits, state.schema)
     return Applied(swept)
 
 
 def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
-    """Whether a wide request, taken up by the entry at `index`, still has to change a run.
+    """Whether a request by filter, first applied at `index`, still has to change a run.
 
-    Not one that came after it, nor one that it has changed already and that has ended anew.
+    This excludes runs that were created later, and retried runs that have ended again.
     """
     if not retry:
         return not checks.ended(run) and not run.cancel_requested and run.create_index <= index
@@ -472,7 +472,7 @@ def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
 def cannot_retry(
     state: State, name: str, *, ignore_needs: bool = False, current_definition: bool = False
 ) -> Reason | None:
-    """Why a run cannot be made to wait again by hand; None when it can."""
+    """Why a run cannot be retried by hand; None if it can."""
     run = state.runs.get(name)
     if run is None or state.job(run.job) is None:
         return Reason.RUN_NOT_FOUND
@@ -538,8 +538,8 @@ def restart(state: State, run: Run) -> None:
 
 
 def anew(state: State, run: Run) -> Run:
-    """The run as if it was made now, but for what is known of its earlier attempts."""
-    # One that was cancelled while its jitter kept it waiting is no earlier for that.
+    """The run reset to PENDING with all its attempts available. Past attempts stay on record."""
+    # Cancelling and retrying a run must not let it start before its due time.
     soonest_ms = run.due_time_ms if state.schema >= _RETRIES_WHEN_DUE else 0
     return changed(
         run,
@@ -559,7 +559,7 @@ def anew(state: State, run: Run) -> Run:
 
 
 def cancel(state: State, run: Run, reason: str) -> None:
-    """No grant follows. A run that nobody holds ends at once, a held one with its lease."""
+    """Cancels a run. One that is leased ends with its lease, and any other at once."""
     if run.cancel_requested:
         return
     _close_ranges(state, run)
@@ -574,7 +574,7 @@ def cancel(state: State, run: Run, reason: str) -> None:
 
 
 def settle(state: State, run: Run) -> None:
-    """Stores a changed run; when it ended, applies retention, and buries a deleted job."""
+    """Stores a changed run. If it has ended, also starts dependants, notifies and evicts."""
     put_run(state, run)
     if checks.ended(run):
         _after_end(state, run, state.run_indexes[run.job])
