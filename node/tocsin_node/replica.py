@@ -23,7 +23,7 @@ from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import SCHEMA, Command, schema_needed
 from tocsin_node.core.model import Run, RunProgress, RunState, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import fanout
+from tocsin_node.core.rules import splitting
 from tocsin_node.core.shares import LocalLimit, Resource
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
 from tocsin_node.core.store.state import State
@@ -388,18 +388,18 @@ class Replica:
         needed = schema_needed if self.state.schema < SCHEMA else attrgetter("schema")
         newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)
         self.require_schema(newest)
-        if fanout.is_heavy(self.state, batch):
+        if splitting.is_heavy(self.state, batch):
             return await self._propose_in_parts(batch, timeout, reserved)
         return await self._propose(batch, timeout, reserved)
 
     async def _propose_in_parts(
-        self, batch: fanout.Batch, timeout: float, reserved: bool
+        self, batch: splitting.Batch, timeout: float, reserved: bool
     ) -> list[Result]:
         """Keeps heavy parts in separate log entries. The timeout applies to each part."""
         results: list[Result] = []
         term = self.state.term
 
-        async def propose(part: fanout.Batch) -> list[Result]:
+        async def propose(part: splitting.Batch) -> list[Result]:
             if self.state.term != term:
                 raise OutcomeUnknown("the leader changed during a batch")
             try:
@@ -409,14 +409,16 @@ class Replica:
                     raise OutcomeUnknown(f"a batch was applied in part: {error}") from error
                 raise
 
-        for part in fanout.split(self.state, batch):
+        for part in splitting.split(self.state, batch):
             async with self._heavy:
-                for cancel in fanout.cancellations(self.state, part, self.clock.now_ms()):
+                for cancel in splitting.cancellations(self.state, part, self.clock.now_ms()):
                     await propose([cancel])
                 results += await propose(part)
         return results
 
-    async def _propose(self, batch: fanout.Batch, timeout: float, reserved: bool) -> list[Result]:
+    async def _propose(
+        self, batch: splitting.Batch, timeout: float, reserved: bool
+    ) -> list[Result]:
         self.gathering.release()
         answers = await self.engine.propose_many(
             pack(batch, trim=self.state.schema < SCHEMA), timeout=timeout, reserved=reserved

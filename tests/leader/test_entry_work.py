@@ -16,7 +16,7 @@ from tocsin_node.core.model import (
     Overlap,
     RetryPolicy,
 )
-from tocsin_node.core.rules import fanout, runs
+from tocsin_node.core.rules import runs, splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.raft.errors import OutcomeUnknown
@@ -33,7 +33,7 @@ async def successes_with_dependants(node):
 
 @virtual
 async def test_reports_that_start_many_dependants_take_several_entries(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 20)
+    monkeypatch.setattr(splitting, "PART_RUNS", 20)
     node = Node()
     group = await successes_with_dependants(node)
     results = await node.replica.execute_many([group])
@@ -44,7 +44,7 @@ async def test_reports_that_start_many_dependants_take_several_entries(monkeypat
 
 @virtual
 async def test_a_batch_that_was_applied_in_part_has_an_unknown_outcome(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 20)
+    monkeypatch.setattr(splitting, "PART_RUNS", 20)
     node = Node()
     group = await successes_with_dependants(node)
     node.engine.faults.extend(["", "refused"])
@@ -73,7 +73,7 @@ async def test_jobs_that_catch_up_are_batched_by_their_occurrences():
 
 @virtual
 async def test_fires_that_cancel_runs_with_dependants_take_several_entries(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 22)  # two cancelled runs and their dependants
+    monkeypatch.setattr(splitting, "PART_RUNS", 22)  # two cancelled runs and their dependants
     node, names = Node(), [f"default/j{number}" for number in range(6)]
     retry = RetryPolicy(initial_backoff_ms=3_600_000)
     for name in names:
@@ -131,7 +131,7 @@ async def retrying_backlog(node, name=JOB, **changes):
 
 @pytest.mark.parametrize("by", ["ticker", "edit"])
 def test_an_occurrence_cancels_many_runs_in_parts(monkeypatch, by):
-    monkeypatch.setattr(fanout, "PART_RUNS", 10)
+    monkeypatch.setattr(splitting, "PART_RUNS", 10)
 
     @virtual
     async def play():
@@ -151,7 +151,7 @@ def test_an_occurrence_cancels_many_runs_in_parts(monkeypatch, by):
 
 @virtual
 async def test_jobs_that_each_cancel_some_runs_fire_in_separate_entries(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 30)
+    monkeypatch.setattr(splitting, "PART_RUNS", 30)
     node, ended = Node(), []
     for number in range(3):
         await retrying_backlog(node, f"default/j{number}")
@@ -171,7 +171,7 @@ async def test_jobs_that_each_cancel_some_runs_fire_in_separate_entries(monkeypa
     ],
 )
 def test_an_occurrence_that_replaces_no_run_cancels_none(monkeypatch, changes):
-    monkeypatch.setattr(fanout, "PART_RUNS", 10)
+    monkeypatch.setattr(splitting, "PART_RUNS", 10)
 
     @virtual
     async def play():

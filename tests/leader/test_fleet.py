@@ -7,7 +7,7 @@ import pytest
 from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, freeze, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import After, Overlap, RunState
-from tocsin_node.core.rules import fanout
+from tocsin_node.core.rules import splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.dispatch import dispatcher, placement
 from tocsin_node.service.workers import stream
@@ -122,7 +122,7 @@ async def test_a_session_that_ends_does_not_take_merged_reports_with_it():
 
 @virtual
 async def test_a_report_does_not_wait_for_the_dependants_of_another_workers_run(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 5)
+    monkeypatch.setattr(splitting, "PART_RUNS", 5)
     async with Node() as node:
         workers, leases = await holding(node, 3)
         for number in range(10):

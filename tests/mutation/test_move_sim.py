@@ -5,7 +5,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.shards.move_sim.simulation import Violation, play
 from tocsin_node.core.moving import arrivals, departures
-from tocsin_node.core.rules import placement
+from tocsin_node.core.rules.sharding import placement
 from tocsin_node.core.transfer import installing
 from tocsin_node.shards.moving.driver import Driver
 

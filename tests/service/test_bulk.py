@@ -15,7 +15,7 @@ from tests.support.api import DEADLINE_S, Cluster, Stubs, config, create, refusa
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import RunState
-from tocsin_node.core.rules import fanout
+from tocsin_node.core.rules import splitting
 from tocsin_node.service import _sweeps
 
 KEPT = "limits: {runs_per_job: 1000}"
@@ -246,7 +246,7 @@ async def test_a_watch_from_before_what_was_dropped_is_told_to_begin_anew(
 async def test_a_cancellation_starts_dependants_over_several_entries(
     cluster, one, monkeypatch, by_name
 ):
-    monkeypatch.setattr(fanout, "PART_RUNS", 6)
+    monkeypatch.setattr(splitting, "PART_RUNS", 6)
     runs = await several(one, 5)
     after = job_pb2.After(job="report", condition=job_pb2.AFTER_CONDITION_ANY)
     for name in "abc":

@@ -11,7 +11,7 @@ from tests.support.api import DEADLINE_S, until
 from tests.support.shards import sharded
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.core.command import RecordOldWorkers
-from tocsin_node.core.rules import placement
+from tocsin_node.core.rules.sharding import placement
 from tocsin_node.shards.routing import placing
 
 

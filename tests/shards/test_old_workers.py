@@ -15,8 +15,8 @@ from tocsin import Job, RunState, Worker
 from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
-from tocsin_node.core.rules import old_workers
-from tocsin_node.core.rules.old_workers import old_worker_queues, unrecorded
+from tocsin_node.core.rules.sharding import old_workers
+from tocsin_node.core.rules.sharding.old_workers import old_worker_queues, unrecorded
 from tocsin_node.shards.control import old_workers as loop
 
 __all__ = ["released"]

@@ -10,7 +10,7 @@ from tocsin_node.core import batch, machine, snapshot
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, CalendarSpec, FanOut, JobSpec, Overlap, ScopeKind
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import placement, touches
+from tocsin_node.core.rules.sharding import placement, touches
 from tocsin_node.core.sharding import Phase, Placement, ShardState
 
 JOB, OTHER = "a/job", "b/job"

@@ -11,7 +11,7 @@ from tocsin_node.core import machine, snapshot
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import After, JobSpec, Need, Overlap, ScopeKind
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import fence_ties, ties
+from tocsin_node.core.rules.sharding import fence_ties, ties
 from tocsin_node.core.sharding import Anchor, Phase
 
 PLAN = c.Plan(0, None, None)

@@ -6,7 +6,7 @@ from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.copies import Row
 from tocsin_node.core.model import ScopeKind
-from tocsin_node.core.rules.copies import TABLES
+from tocsin_node.core.rules.sharding.copies import TABLES
 from tocsin_node.core.sharding import Ownership, ShardState
 from tocsin_node.shards.copies.editions import capture
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.properties.test_histories import usage
 from tocsin_node.core import machine, transfer
 from tocsin_node.core.model import namespace_of
-from tocsin_node.core.rules.fence_ties import fence_namespace
+from tocsin_node.core.rules.sharding.fence_ties import fence_namespace
 from tocsin_node.core.sharding import Ownership, Phase
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.results import ResultReader

@@ -93,7 +93,7 @@ class RequestKey(Record, frozen=True):
     digest: bytes
     sent_time_ms: int = 0  # when the caller first sent it; 0: unknown
     scope: Annotated[str, Since(5)] = ""  # the id is unique within a namespace, or `@principal`
-    actor: Annotated[Actor | None, Since(5)] = None  # see rules/audit.py; None without auth
+    actor: Annotated[Actor | None, Since(5)] = None  # see rules/access_log.py; None without auth
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -115,36 +115,38 @@ from tocsin_node.core.moving import home as move_records
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     access,
+    access_log,
     alerts,
-    anchors,
-    audit,
     bulk,
     calendars,
     checks,
-    copies,
     eviction,
-    exclusive,
     hosts,
     jobs,
     limits,
-    moves,
     needs,
     notifications,
     occurrences,
-    old_workers,
     overdue,
-    ownership,
     parents,
-    placement,
     reruns,
     runs,
-    shards,
     sign_ins,
-    ties,
+    stranded,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
 from tocsin_node.core.rules import fence as fences
+from tocsin_node.core.rules.sharding import (
+    anchors,
+    copies,
+    exclusive,
+    old_workers,
+    ownership,
+    placement,
+    shards,
+    ties,
+)
 from tocsin_node.core.store.results import begin_results
 from tocsin_node.core.store.state import State
 
@@ -180,7 +182,7 @@ def apply_entry(
         elif sharding.shards and (refused := _shard_refusal(state, command)) is not None:
             results.append(refused)
         elif (key := getattr(command, "request", None)) is not None and key.actor is not None:
-            results.append(audit.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
+            results.append(access_log.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
         else:
             results.append(_HANDLERS[type(command)](state, command))
     eviction.evict_runs(state)
@@ -282,7 +284,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     Lapse: runs.lapse,
     AdvanceFence: fences.advance,
     RetryRuns: runs.retry_runs,
-    MoveRuns: moves.move_runs,
+    MoveRuns: stranded.move_runs,
     AdvanceParent: parents.advance,
     EndChildren: parents.end_children,
     JoinHost: hosts.join,

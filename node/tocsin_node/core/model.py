@@ -128,7 +128,7 @@ class EventKind(enum.StrEnum):
     ALERT_RAISED = "alert_raised"  # see rules/alerts.py
     ALERT_CLEARED = "alert_cleared"  # by a run that succeeded
     OVERDUE = "overdue"  # see rules/overdue.py
-    AUTO_PAUSED = "auto_paused"  # see rules/brakes.py
+    AUTO_PAUSED = "auto_paused"  # see rules/auto_pause.py
     ALARM_RAISED = "alarm_raised"  # of the cluster; the event names no job
     ALARM_CLEARED = "alarm_cleared"
     SUMMARY = "summary"  # holds other events; it cannot be subscribed to

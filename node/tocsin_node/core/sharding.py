@@ -51,7 +51,7 @@ class Ownership(Record, frozen=True):
 
 
 class Anchor(Record, frozen=True):
-    """The namespace whose shard alone may use a limited queue. See rules/anchors.py."""
+    """The namespace whose shard alone may use a limited queue. See rules/sharding/anchors.py."""
 
     queue: str
     namespace: str  # empty: nobody uses the queue yet

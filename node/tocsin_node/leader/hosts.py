@@ -10,9 +10,10 @@ from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
 from tocsin_node.core.model import Overlap, Run, RunState
-from tocsin_node.core.rules import halts, holds, hosts
+from tocsin_node.core.rules import holds, hosts
 from tocsin_node.core.rules.children import HOST_ABSENT
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop

@@ -27,7 +27,8 @@ from tocsin_node.core.model import (
     ScheduleKind,
     WideKind,
 )
-from tocsin_node.core.rules import bulk, halts, zones
+from tocsin_node.core.rules import bulk, zones
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable
 from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor

@@ -24,8 +24,8 @@ from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, SweepRuns
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.core.movement import ArrivalStep
-from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
+from tocsin_node.core.rules import splitting
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
@@ -140,7 +140,7 @@ class Sweeps:
         while True:
             part = tuple(names[at : at + SLICE_RUNS])
             if not wide.retry:
-                part = fanout.cancellable(self._replica.state, part)
+                part = splitting.cancellable(self._replica.state, part)
             at += len(part)
             is_last = at >= len(names)
             command = SweepRuns(

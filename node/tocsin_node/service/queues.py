@@ -19,7 +19,7 @@ from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
 from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, namespace_of
-from tocsin_node.core.rules import anchors
+from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.replica import Replica
 from tocsin_node.service import status

@@ -28,8 +28,8 @@ from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
+from tocsin_node.core.rules import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.downstream import unmet_because_of
@@ -341,7 +341,7 @@ class RunService:
             change = command(own, part)
             # A leader that predates schema 5 could not answer the repeat of a shorter slice.
             if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
-                change = command(own, fanout.cancellable(self._replica.state, part))
+                change = command(own, splitting.cancellable(self._replica.state, part))
             if machine.refusal(self._replica.state, change) is not None:
                 await self._fresh(False, context)
                 if (refused := machine.refusal(self._replica.state, change)) is not None:

@@ -15,7 +15,7 @@ from tocsin_node.core.model import (
     Schedule,
     ScheduleKind,
 )
-from tocsin_node.core.rules import halts, ties
+from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.planning import planner
 
 NAMESPACES = ("a", "b", "c")

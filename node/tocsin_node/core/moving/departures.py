@@ -17,7 +17,7 @@ from tocsin_node.core.command import AbortDeparture, AdvanceDeparture, BeginDepa
 from tocsin_node.core.model import BulkOperation, WideKind, namespace_of
 from tocsin_node.core.movement import MESSAGE_CHARS_MAX, Departure, MoveState, Step
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import ties
+from tocsin_node.core.rules.sharding import ties
 from tocsin_node.core.sharding import HOME, Ownership, Phase
 from tocsin_node.core.store.state import State
 

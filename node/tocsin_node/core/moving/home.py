@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import BeginMove, ReportMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import exclusive, fence_ties
+from tocsin_node.core.rules.sharding import exclusive, fence_ties
 from tocsin_node.core.sharding import HOME, Placement, ShardState
 from tocsin_node.core.store.state import State
 

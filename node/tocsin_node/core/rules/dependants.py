@@ -20,7 +20,8 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import capacity, holds, overdue, ties
+from tocsin_node.core.rules import capacity, holds, overdue
+from tocsin_node.core.rules.sharding import ties
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 

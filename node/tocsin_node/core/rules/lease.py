@@ -22,8 +22,9 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import children, halts, holds, limits
+from tocsin_node.core.rules import children, holds, limits
 from tocsin_node.core.rules.retry import backoff_ms
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State

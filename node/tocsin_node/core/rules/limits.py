@@ -23,7 +23,8 @@ from tocsin_node.core.model import (
     utc_text,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import anchors, checks
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.core.store.counters import LeaseCounter, key_name
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State

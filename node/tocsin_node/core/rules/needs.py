@@ -12,7 +12,7 @@ from itertools import chain, takewhile
 from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns
 from tocsin_node.core.model import SCHEDULED_CAUSES, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import halts
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 

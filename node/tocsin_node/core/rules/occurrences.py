@@ -28,7 +28,8 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, capacity, checks, halts, overdue, runs
+from tocsin_node.core.rules import bulk, calendars, capacity, checks, overdue, runs
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex, added

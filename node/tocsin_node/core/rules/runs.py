@@ -47,8 +47,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     alerts,
-    anchors,
-    brakes,
+    auto_pause,
     capacity,
     checks,
     children,
@@ -62,6 +61,7 @@ from tocsin_node.core.rules import (
     reruns,
 )
 from tocsin_node.core.rules import lease as leases
+from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
@@ -599,7 +599,7 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
     if own.watched:
         alerts.set_back(state, run)
         overdue.run_ended(state, run)
-        brakes.run_ended(state, run, streak)
+        auto_pause.run_ended(state, run, streak)
     if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:

@@ -19,7 +19,9 @@ class Sharding:
         self.ownership: dict[str, Ownership] = {}
         self.anchors: dict[str, Anchor] = {}  # by queue; decided at home
         self.index_floor = 0  # see `raise_index`; 0 between entries
-        self.old_workers: dict[str, int] = {}  # see rules/old_workers.py; times, the oldest first
+        self.old_workers: dict[
+            str, int
+        ] = {}  # see rules/sharding/old_workers.py; times, the oldest first
         self.copied = Copied()
         self.put_count = 0  # not replicated; it shows listeners that a record has changed
 

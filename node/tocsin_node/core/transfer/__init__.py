@@ -5,7 +5,7 @@ piece, then `verify`, and then `install_step` or `discard`. All but `export` run
 declared.py says what belongs to a namespace.
 """
 
-from tocsin_node.core.rules.halts import excuse
+from tocsin_node.core.rules.sharding.halts import excuse
 from tocsin_node.core.transfer.exporting import export
 from tocsin_node.core.transfer.installing import install_step
 from tocsin_node.core.transfer.purging import has_data, purge_step

@@ -32,7 +32,8 @@ from tocsin_node.core.model import (
     WideKind,
     namespace_of,
 )
-from tocsin_node.core.rules import capacity, fence_ties, zones
+from tocsin_node.core.rules import capacity, zones
+from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.snapshot import Encoder
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results
 from tocsin_node.core.store.state import State

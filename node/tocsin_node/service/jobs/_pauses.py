@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.model import CHILD_MARK, Job, Run
-from tocsin_node.core.rules import fanout, holds
+from tocsin_node.core.rules import holds, splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
@@ -68,7 +68,7 @@ async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: 
     for start in range(0, len(names), CANCELLED_AT_ONCE):
         left = names[start : start + CANCELLED_AT_ONCE]
         while left := [name for name in left if _is_dropped(replica, name)]:
-            part = fanout.cancellable(replica.state, left)
+            part = splitting.cancellable(replica.state, left)
             await replica.execute(CancelRuns(key, part, SKIPPED), timeout=timeout)
             del left[: len(part)]
         await time_slice.pause_if_expired()

@@ -20,7 +20,8 @@ from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules import checks, dependants, halts, ties
+from tocsin_node.core.rules import checks, dependants
+from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper

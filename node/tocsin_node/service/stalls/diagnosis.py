@@ -13,7 +13,7 @@ from itertools import chain, islice
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import brakes, holds, limits, needs
+from tocsin_node.core.rules import auto_pause, holds, limits, needs
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -77,7 +77,7 @@ class Diagnosis:
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
         runs = [run for run in held if run.due_time_ms <= self._now_ms]
-        is_brake = job.pause_note.startswith(brakes.NOTE)
+        is_brake = job.pause_note.startswith(auto_pause.NOTE)
         if runs or is_brake:
             yield Stall(
                 kinds.AUTO_PAUSED if is_brake else kinds.HELD,

@@ -12,7 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.rules.moves import is_outdated
+from tocsin_node.core.rules.stranded import is_outdated
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._sweeps import SLICE_RUNS

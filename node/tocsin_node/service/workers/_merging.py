@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from tocsin_node.core.batch import Group, Successes
 from tocsin_node.core.command import Command
 from tocsin_node.core.result import Result
-from tocsin_node.core.rules import fanout
+from tocsin_node.core.rules import splitting
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.workers._reports import GROUP_BYTES_MAX, RETRY_S
@@ -47,7 +47,7 @@ class ReportMerger:
         own = reports[0] if len(reports) == 1 else None
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
             return False
-        if fanout.work(self._replica.state, own) > len(own.runs):
+        if splitting.work(self._replica.state, own) > len(own.runs):
             return False  # the group could be split, and all sessions would wait for its parts
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:

@@ -14,7 +14,7 @@ from tocsin_node.core import transfer
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.movement import ArrivalStep, MoveState, Step
 from tocsin_node.core.rules import runs
-from tocsin_node.core.rules.copies import TABLES
+from tocsin_node.core.rules.sharding.copies import TABLES
 from tocsin_node.core.sharding import HOME, Ownership, Phase
 from tocsin_node.core.store.state import State
 from tocsin_node.shards.backup.survey import Settlement, installing_index, unplaced

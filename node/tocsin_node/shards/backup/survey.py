@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import Scope, ScopeKind, namespace_of
 from tocsin_node.core.movement import ArrivalStep, Step
-from tocsin_node.core.rules import fence_ties
+from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, Shard, ShardState
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.errors import SnapshotDamaged

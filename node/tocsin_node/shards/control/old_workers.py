@@ -10,7 +10,7 @@ import asyncio
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import RecordOldWorkers
-from tocsin_node.core.rules.old_workers import BATCH_MAX, QUEUES_MAX, unrecorded
+from tocsin_node.core.rules.sharding.old_workers import BATCH_MAX, QUEUES_MAX, unrecorded
 from tocsin_node.core.sharding import HOME
 from tocsin_node.group import RaftGroup
 from tocsin_node.leader.dispatch.sessions import Session

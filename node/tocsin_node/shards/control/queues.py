@@ -1,7 +1,7 @@
 """Changes queues on a sharded cluster, and chooses the anchors of limited ones.
 
 Home stores every queue's settings, and `copies` sends them to the other shards. The rules are in
-core/rules/anchors.py.
+core/rules/sharding/anchors.py.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import CloseQueue, OpenQueue
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import anchors, fence_ties
+from tocsin_node.core.rules.sharding import anchors, fence_ties
 from tocsin_node.core.sharding import HOME, Phase
 from tocsin_node.group import RaftGroup
 from tocsin_node.leader.loop import LeaderLoop

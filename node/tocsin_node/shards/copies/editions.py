@@ -13,7 +13,7 @@ import msgspec
 
 from tocsin_node.core.command import CopyRows
 from tocsin_node.core.copies import Copied, Row
-from tocsin_node.core.rules.copies import TABLES
+from tocsin_node.core.rules.sharding.copies import TABLES
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
 

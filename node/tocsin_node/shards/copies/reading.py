@@ -9,7 +9,7 @@ import msgspec
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core.copies import Copied, Row
-from tocsin_node.core.rules.copies import TABLES, decode_row
+from tocsin_node.core.rules.sharding.copies import TABLES, decode_row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.shards.copies.editions import EMPTY, Batch, Edition, capture, difference

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.admission import RequestError
 from tocsin_node.core.copies import Copied
 from tocsin_node.core.result import Rejected
-from tocsin_node.core.rules.copies import marker
+from tocsin_node.core.rules.sharding.copies import marker
 from tocsin_node.leader.loop import AFTER_BUG_MS, LeaderLoop, Wake
 from tocsin_node.raft.errors import OutcomeUnknown
 from tocsin_node.replica import Changes, Replica

@@ -14,8 +14,8 @@ from tocsin_node.admission.fields import QUEUE_ALLOWED
 from tocsin_node.core.command import AbortDeparture, BeginMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.moving import home
-from tocsin_node.core.rules import exclusive
-from tocsin_node.core.rules.old_workers import old_worker_queues
+from tocsin_node.core.rules.sharding import exclusive
+from tocsin_node.core.rules.sharding.old_workers import old_worker_queues
 from tocsin_node.core.sharding import HOME, SHARDS_MAX
 from tocsin_node.replica import Replica
 from tocsin_node.service import status

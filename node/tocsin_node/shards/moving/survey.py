@@ -7,7 +7,7 @@ from collections import Counter
 from tocsin_node.core.model import DAY_MS, Job, namespace_of
 from tocsin_node.core.movement import Step
 from tocsin_node.core.moving import departures
-from tocsin_node.core.rules import ties
+from tocsin_node.core.rules.sharding import ties
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.replica import Replica

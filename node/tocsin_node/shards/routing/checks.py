@@ -13,7 +13,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tocsin_node.admission import RequestError
-from tocsin_node.core.rules import ownership
+from tocsin_node.core.rules.sharding import ownership
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.service import status
 from tocsin_node.service.context import CallContext

@@ -18,8 +18,8 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import AdoptNamespace, PlaceNamespace
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Rejected
-from tocsin_node.core.rules import fence_ties, ties
-from tocsin_node.core.rules.old_workers import old_worker_queues
+from tocsin_node.core.rules.sharding import fence_ties, ties
+from tocsin_node.core.rules.sharding.old_workers import old_worker_queues
 from tocsin_node.core.sharding import HOME, Placement
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica

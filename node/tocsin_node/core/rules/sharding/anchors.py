@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from tocsin_node.core import command as c
 from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import fence_ties, ownership
+from tocsin_node.core.rules.sharding import fence_ties, ownership
 from tocsin_node.core.sharding import HOME, Anchor
 from tocsin_node.core.store.state import State
 

@@ -15,7 +15,7 @@ from tocsin_node.core.command import (
 )
 from tocsin_node.core.model import DEFAULT_NAMESPACE
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import exclusive, fence_ties, ownership, touches
+from tocsin_node.core.rules.sharding import exclusive, fence_ties, ownership, touches
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, ShardState
 from tocsin_node.core.store.state import State
 

@@ -15,7 +15,7 @@ from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import DEFAULT_NAMESPACE, Fence, ScopeKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import ownership
+from tocsin_node.core.rules.sharding import ownership
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 

@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Iterator
 from tocsin_node.core import command as c
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import anchors, fence_ties, ownership
-from tocsin_node.core.rules.fence_ties import Tie
+from tocsin_node.core.rules.sharding import anchors, fence_ties, ownership
+from tocsin_node.core.rules.sharding.fence_ties import Tie
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.links import foreign_jobs
 from tocsin_node.core.store.state import State

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import AddShard, FoundShard, SetShardState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import anchors, exclusive
+from tocsin_node.core.rules.sharding import anchors, exclusive
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.core.store.state import State
 

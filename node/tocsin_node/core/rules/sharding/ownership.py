@@ -15,7 +15,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.batch import Fires, Grants, Group
 from tocsin_node.core.model import RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
-from tocsin_node.core.rules import touches
+from tocsin_node.core.rules.sharding import touches
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.state import State
 

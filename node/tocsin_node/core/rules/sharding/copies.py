@@ -17,7 +17,7 @@ from tocsin_node.core.command import CopyChecked, CopyRows
 from tocsin_node.core.model import ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.limits import put_settings
-from tocsin_node.core.rules.shards import merge_shard
+from tocsin_node.core.rules.sharding.shards import merge_shard
 from tocsin_node.core.sharding import Anchor, Placement, Shard
 from tocsin_node.core.store.state import State
 

@@ -1,0 +1,1 @@
+"""Rules that matter only in a cluster with shards."""
