@@ -15,6 +15,8 @@ from typing import Any
 
 import msgspec
 
+from tocsin_node.raft._core import RaftCore
+from tocsin_node.raft._snapshots import Snapshots
 from tocsin_node.raft.errors import JournalFailed, SnapshotDamaged, StartRefused
 from tocsin_node.raft.options import RaftOptions
 from tocsin_node.raft.storage.datadir import DataDir
@@ -89,6 +91,39 @@ class Storage:
         self._opened.callback(journal.close)
         self.record(folder.expect_journal)
         return journal, syncer, kept
+
+    def start_snapshots(
+        self,
+        core: RaftCore,
+        journal: Journal,
+        kept: list[Snapshot],
+        *,
+        on_fatal: Callable[[BaseException], None],
+        on_progress: Callable[[], None],
+    ) -> Snapshots | None:
+        """Connects the snapshot files to the core; None if snapshots are disabled."""
+        if self.hooks is None:
+            return None
+        snapshots = Snapshots(
+            core=core,
+            node_id=self.node_id,
+            members=core.members,
+            configurations=core.configurations,
+            store=self.snapshots,
+            kept=kept,
+            journal=journal,
+            disk=self.disk,
+            hooks=self.hooks,
+            every_entries=self.options.snapshot_every_entries,
+            every_bytes=self.options.snapshot_every_bytes,
+            run=self.run,
+            on_fatal=on_fatal,
+            on_progress=on_progress,
+        )
+        core.handlers["snapshot_chunk"] = snapshots.handle_chunk
+        core.handlers["snapshot_ack"] = snapshots.handle_ack
+        core.handlers["state_digest"] = snapshots.handle_digest
+        return snapshots
 
     def record(self, change: Callable[[], None]) -> None:
         """Changes the folder's identity file. Raises JournalFailed."""

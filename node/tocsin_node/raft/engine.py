@@ -11,28 +11,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import logging
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-
-import msgspec
 
 from tocsin_node.raft import _core
 from tocsin_node.raft._clock import DISK_LOW, Fitness, NodeClock
 from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import REGULAR, RaftCore
 from tocsin_node.raft._deadlines import Deadlines
+from tocsin_node.raft._events import LeaderEvents
 from tocsin_node.raft._founding import Founding
 from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, LeaderTransfer
 from tocsin_node.raft._membership import MembershipChanges
+from tocsin_node.raft._network import Network
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
 from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._snapshots import Snapshots
 from tocsin_node.raft._storage import Storage
 from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
+from tocsin_node.raft.entries import ApplyFn, apply_commands, encode_entry
 from tocsin_node.raft.errors import (
     OPERATOR_ERRORS,
     AddressInUse,
@@ -69,20 +69,14 @@ from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks
 from tocsin_node.raft.storage.syncer import ProcessSyncer, Syncer
 from tocsin_node.raft.transport import (
-    Identity,
     Transport,
-    TransportOptions,
-    check_address,
 )
-from tocsin_node.security import certs
-from tocsin_node.security.certs import CertificateError, NodeName, TlsFiles
-from tocsin_node.security.settling import read_settled
+from tocsin_node.security.certs import NodeName, TlsFiles
 
 __all__ = [
     "AddressInUse",
     "AddressRefused",
     "ApplyFailed",
-    "ApplyFn",
     "DataDirInUse",
     "DiskFull",
     "Engine",
@@ -122,20 +116,8 @@ DISK_CHECK_S = 1.0
 # How often a node logs its backlog while it has over CATCH_UP_ENTRIES entries to apply.
 CATCH_UP_LOG_PERIOD_S = 2.0
 CATCH_UP_ENTRIES = 10_000
-# A silent link is closed after this long, or after four election timeouts if that is longer.
-SILENCE_S = 4.0
 
 logger = logging.getLogger(__name__)
-
-# (log index, stamp in UTC milliseconds, commands) -> one result per command. Must not raise.
-ApplyFn = Callable[[int, int, Sequence[bytes]], Sequence[object]]
-
-_decode_batch = msgspec.msgpack.Decoder(tuple[int, list[bytes]]).decode
-
-
-def commands_of(entry: bytes) -> tuple[int, list[bytes]] | None:
-    """The timestamp and commands of a log entry; None for a no-op or membership entry."""
-    return _decode_batch(memoryview(entry)[1:]) if entry[:1] == REGULAR else None
 
 
 class Engine:
@@ -195,21 +177,21 @@ class Engine:
         if node_id not in peers and node_id not in (listed or {}):
             raise ValueError(f"node {node_id} is not among the peers")
         self._id = node_id
-        self._cluster_id = cluster_id
         self.members = Members.from_addresses(node_id, peers, listed)
         self._storage = Storage(
             data_dir, cluster_id, node_id, options, snapshot, first_index, rejoin, disk, new_syncer,
             shard_id,
         )  # fmt: skip
+        self._network = Network(
+            NodeName(cluster_id, node_id), self.members, options, tls, schema, shard_id, new_links
+        )
+        self._events = LeaderEvents(node_id)
         self._apply = apply
         self._stamp = stamp
         self._options = options
         self._on_fatal = on_fatal
-        self._tls = tls
         self._fit = fit
         self._clock = clock
-        self._schema = schema
-        self._new_links = new_links
 
         self._syncer: Syncer | None = None
         self._disk_monitor: DiskMonitor | None = None
@@ -234,12 +216,6 @@ class Engine:
         self._rounds_kicked = False
         self._turns: list[asyncio.Future[None]] = []
 
-        self._subscribers: list[Callable[[LeaderEvent], None]] = []
-        self._announced_term: int | None = None
-        self._announced_leader: str | None = None
-
-        self._encode = msgspec.msgpack.Encoder().encode
-
     # Starting and stopping.
 
     async def start(self, *, listen: str | None = None) -> None:
@@ -255,9 +231,7 @@ class Engine:
         if self._core is not None:
             raise AssertionError("the engine was already started")
         _core.check_version()
-        for id_ in self.members:
-            check_address(id_, self.members[id_].address, loopback_only=self._tls is None)
-        contexts = None if self._tls is None else self._load_tls(self._tls)
+        self._network.prepare()
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._proposals = Proposals(self._options, self._loop, self._kick)
@@ -280,15 +254,8 @@ class Engine:
                 on_stuck=self._on_disk_stuck,
             )
             self._poller = LoopPoller(self._loop, self._fail)
-            self._transport = self._new_links(
-                identity=self._identity(self._folder),
-                schema=self._schema,
-                members=self.members,
-                memory=self._folder,
-                poller=self._poller,
-                on_fatal=self._fail,
-                options=self._transport_options(listen),
-                tls=contexts,
+            self._transport = self._network.transport(
+                self._folder, self._poller, self._fail, listen
             )
             self._core = RaftCore(
                 members=self.members,
@@ -313,7 +280,9 @@ class Engine:
                 clock=self._clock,
                 rejoining=self._folder.rejoining,
             )
-            self._snapshots = self._start_snapshots(self._core, self._journal, kept)
+            self._snapshots = storage.start_snapshots(
+                self._core, self._journal, kept, on_fatal=self._fail, on_progress=self._on_progress
+            )
             self._leader_transfer = LeaderTransfer(
                 self,
                 core=self._core,
@@ -558,7 +527,7 @@ class Engine:
 
     def subscribe(self, callback: Callable[[LeaderEvent], None]) -> None:
         """Calls back on every change of leadership from now on, between passes, in order."""
-        self._subscribers.append(callback)
+        self._events.subscribers.append(callback)
 
     def peer_status(self) -> list[PeerStatus]:
         """The other members, in the order of `peers`; none before `start`."""
@@ -577,56 +546,14 @@ class Engine:
             for node in self.members.peers
         ]
 
-    # Starting.
-
-    def _name(self) -> NodeName:
-        return NodeName(self._cluster_id, self._id)
-
-    def _identity(self, folder: DataDir) -> Identity:
-        return Identity(
-            self._name(),
-            folder.incarnation,
-            folder.cluster_incarnation,
-            folder.rejoining,
-            folder.first_index,
-            tuple(sorted(self.members.founding.voters)),
-            folder.backup,
-            folder.is_new,
-            self._storage.shard_id,
-        )
+    # Rejoining, fitness and certificates.
 
     def _on_admitted(self) -> None:
         """Durably records that this node has rejoined, and announces that on new links."""
         if self._folder is None or self._transport is None:
             return
         self._storage.record(self._folder.end_rejoin)
-        self._transport.introduce_as(self._identity(self._folder))
-
-    def _start_snapshots(
-        self, core: RaftCore, journal: Journal, kept: list[Snapshot]
-    ) -> Snapshots | None:
-        if self._storage.hooks is None:
-            return None
-        snapshots = Snapshots(
-            core=core,
-            node_id=self._id,
-            members=self.members,
-            configurations=core.configurations,
-            store=self._storage.snapshots,
-            kept=kept,
-            journal=journal,
-            disk=self._storage.disk,
-            hooks=self._storage.hooks,
-            every_entries=self._options.snapshot_every_entries,
-            every_bytes=self._options.snapshot_every_bytes,
-            run=self._storage.run,
-            on_fatal=self._fail,
-            on_progress=self._on_progress,
-        )
-        core.handlers["snapshot_chunk"] = snapshots.handle_chunk
-        core.handlers["snapshot_ack"] = snapshots.handle_ack
-        core.handlers["state_digest"] = snapshots.handle_digest
-        return snapshots
+        self._transport.introduce_as(self._network.identity(self._folder))
 
     @property
     def disk_low(self) -> bool:
@@ -658,30 +585,6 @@ class Engine:
         if self._transport is not None:
             self._transport.use_tls(contexts)
 
-    def _load_tls(self, files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        try:
-            notice, contexts = read_settled(
-                lambda: (certs.check_own(files, self._name()), certs.contexts(files)),
-                CertificateError,
-            )
-        except CertificateError as error:
-            raise TlsRefused(str(error)) from error
-        if notice is not None:
-            logger.warning("%s: %s", self._id, notice)
-        return contexts
-
-    def _transport_options(self, listen: str | None) -> TransportOptions:
-        return TransportOptions(
-            listen=listen,
-            dials_all=self._dials_all,
-            connect_retry_s=self._options.connect_retry_ms / 1000,
-            silence_s=max(SILENCE_S, 4 * self._options.election_timeout_ms[1] / 1000),
-        )
-
-    def _dials_all(self) -> bool:
-        upgraded = self._folder is not None and self._folder.downgrade_forbidden
-        return self._options.can_grow and (upgraded or self._id not in self.members.voters)
-
     # Admission to the queue.
 
     def _check_serving(self) -> None:
@@ -698,11 +601,11 @@ class Engine:
     def _submit(self, commands: Sequence[bytes], size: int, *, reserved: bool) -> Proposal:
         # The last pass recorded whether this node is serving. If that has changed, the next pass
         # fails the proposals queued for that term before any of them enters the log.
-        if self._announced_term is None or not self._running:
+        if self._events.serving_term is None or not self._running:
             self._check_serving()
         if self._disk_monitor is not None:
             self._disk_monitor.check_space(reserved=reserved)
-        term = self._announced_term or self.term
+        term = self._events.serving_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
     # Passes. Each one flushes received entries, ticks the core, flushes what the core appended, and
@@ -845,14 +748,14 @@ class Engine:
         if not units:
             return False
         commands = [command for unit in units for command in unit.commands]
-        index = self._core.append(REGULAR + self._encode((self._stamp(), commands)))
+        index = self._core.append(encode_entry(self._stamp(), commands))
         waiting.begin(index, self._core.current_term(), ops, units)
         return True
 
     def _apply_entry(self, index: int, term: int, entry: bytes) -> None:
         results: Sequence[object] = ()
         if entry[:1] == REGULAR:
-            results = self._apply_commands(index, entry)
+            results = apply_commands(self._apply, index, entry)
         elif entry[:1] == MEMBERSHIP:
             self._apply_configuration(Configuration.from_entry(entry))
         if self._snapshots is not None:
@@ -868,18 +771,6 @@ class Engine:
 
     def _may_apply(self) -> bool:
         return self._snapshots is None or not self._snapshots.copying
-
-    def _apply_commands(self, index: int, entry: bytes) -> Sequence[object]:
-        try:
-            stamp_ms, commands = _decode_batch(memoryview(entry)[1:])
-            results = self._apply(index, stamp_ms, commands)
-            if len(results) != len(commands):
-                raise AssertionError(f"{len(results)} results for {len(commands)} commands")
-        except Exception as error:
-            # The library would run the same entry again in every pass; this ends the node instead.
-            sha256 = hashlib.sha256(entry).hexdigest()
-            raise ApplyFailed(index, sha256, f"{type(error).__name__}: {error}") from error
-        return results
 
     # Waiting for leadership rounds and passes.
 
@@ -938,21 +829,7 @@ class Engine:
         self._proposals.fail_lost(term, self._not_leader)
 
     def _publish(self) -> None:
-        term, leader_id, serving = self.term, self.leader_id, self.is_serving
-        events: list[LeaderEvent] = []
-        if self._announced_term is not None and not (serving and self._announced_term == term):
-            events.append(LeaderEvent("deposed", self._announced_term, leader_id))
-            self._announced_term = None
-        if leader_id != self._announced_leader:
-            events.append(LeaderEvent("leader_changed", term, leader_id))
-            self._announced_leader = leader_id
-        if serving and self._announced_term is None:
-            events.append(LeaderEvent("elected", term, leader_id))
-            self._announced_term = term
-        for event in events:
-            logger.info("%s: %s in term %d, leader %s", self._id, event.kind, term, leader_id)
-            for callback in list(self._subscribers):
-                callback(event)
+        self._events.publish(self.term, self.leader_id, serving=self.is_serving)
 
     # Shutdown.
 

@@ -14,7 +14,7 @@ import msgspec
 from tocsin._platform.files import sync_folder
 from tocsin_node.core.snapshot import capture, restore_chunks
 from tocsin_node.core.store.state import State
-from tocsin_node.raft.engine import commands_of
+from tocsin_node.raft.entries import commands_of
 from tocsin_node.raft.errors import JournalDamaged, RaftError, SnapshotDamaged
 from tocsin_node.raft.storage import datadir
 from tocsin_node.raft.storage.disk import READ_ONLY
