@@ -10,7 +10,7 @@ from tests.support.api import create, until
 from tests.support.shards import Sharded, sharded
 from tests.support.web_cluster import web_cluster
 from tocsin import FailedPrecondition, Job
-from tocsin_node.core.command import BeginExclusive, EndExclusive
+from tocsin_node.core.command import SCHEMA, BeginExclusive, EndExclusive
 from tocsin_node.core.movement import ExclusiveKind
 from tocsin_node.monitoring.shard_label import ShardRegistry
 
@@ -41,6 +41,15 @@ async def test_status_has_the_totals_and_alarms_of_all_shards(tmp_path):
         assert silent in (await client.cluster_status()).alarms
         kinds = (await client.node_diagnostics(next(iter(client.nodes)), probe=True)).alarm_kinds
         assert (kinds["shard 1: the disk is slow"], kinds[silent]) == ("disk", "shards")
+
+
+async def test_a_probe_reports_the_schema_of_the_shard_that_is_furthest_behind(tmp_path):
+    async with sharded(tmp_path) as cluster, cluster.client() as client:
+        states = [await cluster.state(shard) for shard in (0, 1)]
+        await until(lambda: all(state.schema == SCHEMA for state in states))
+        states[1].schema = 6
+        found = await client.node_diagnostics(next(iter(client.nodes)), probe=True)
+        assert (found.schema, found.supported_schema) == (6, SCHEMA)
 
 
 async def test_a_tzdata_update_reaches_every_shard_and_waits_for_a_backup(tmp_path, monkeypatch):

@@ -82,6 +82,7 @@ class HostStatus:
             if other is None:
                 own.alarm_kinds[self._silent(shard)] = "shards"
                 continue
+            own.schema = min(own.schema, other.schema)  # each shard switches separately
             for text, kind in other.alarm_kinds.items():
                 if text not in own.alarm_kinds:
                     own.alarm_kinds[f"shard {shard}: {text}"] = kind
