@@ -14,6 +14,17 @@ from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.core.snapshot import snapshot
 from tocsin_node.replica import State, apply_payloads
 
+try:
+    from tocsin_node.core import transfer
+except ImportError:  # before 0.3.0
+    transfer = None
+try:
+    from tocsin_node.core.compat import trimmed
+except ImportError:  # before 0.2.0
+
+    def trimmed(value):
+        return value
+
 
 def describe(value):
     match value:
@@ -28,10 +39,9 @@ def describe(value):
             return value.name, value.state, value.last_token, value.ready_time_ms, value.result
         case Job():
             return value.name, value.version, value.mark_time_ms, value.due_time_ms
-        case msgspec.Struct(until_ms=0):  # queue limits, whose last field no release has
-            return msgspec.structs.astuple(value)[:-1]
         case msgspec.Struct():
-            return msgspec.structs.astuple(value)
+            fields = trimmed(value)  # without added fields that have their defaults
+            return describe(msgspec.structs.astuple(value) if fields is value else fields)
     return value
 
 
@@ -42,6 +52,9 @@ def digests(logs):
             results = describe(apply_payloads(state, index, stamp_ms, payloads))
             yield f"log {number} entry {index}: {hashlib.sha256(snapshot(state)).hexdigest()}"
             yield from (repr(result) for each in results for result in each)
+            if transfer and (move := state.moves.departure) and move.step == "sealed":
+                copy = b"".join(transfer.export(state, move.namespaces))
+                yield f"copy for the target: {hashlib.sha256(copy).hexdigest()}"
 
 
 if __name__ == "__main__":

@@ -1,23 +1,50 @@
-"""Under the released schema, random logs give the released results and snapshot bytes."""
+"""Under the released schema, random logs give the released results and snapshot bytes.
+
+`TOCSIN_HISTORIES` multiplies the number of logs. A failure usually means that a changed rule does
+not wait for the new schema.
+"""
 
 import os
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from tests.properties import test_groups, test_histories
 from tests.release import replay
-from tests.support.released import each_release, python
+from tests.support.released import V0_3, each_release, python
 from tocsin_node.core import command
+from tocsin_node.core.batch import single_commands
+
+HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
+MIXED_HISTORY = Path(__file__).with_name("mixed_history.py")
+
+
+def assert_same(released, path):
+    logs = msgspec.msgpack.decode(path.read_bytes())
+    expected = python(released, replay.__file__, path).splitlines()
+    commands = []
+    for old, new in zip(expected, replay.digests(logs), strict=True):
+        if new.startswith("log "):
+            _, number, _, index = new.partition(":")[0].split()
+            (commands,) = [each[2] for each in logs[int(number)] if each[0] == int(index)]
+        assert new == old, [each for payload in commands for each in single_commands(payload)]
 
 
 @each_release
-@pytest.mark.parametrize("seed", range(2 * int(os.environ.get("TOCSIN_HISTORIES", "1"))))
+@pytest.mark.parametrize("seed", range(2 * HISTORIES))
 def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(command, "SCHEMA", release.schema)
         logs = [test_histories.play(seed).log, test_groups.play(seed).log]
     path = tmp_path / "logs"
     path.write_bytes(msgspec.msgpack.encode(logs))
-    expected = python(released, replay.__file__, path).splitlines()
-    assert list(replay.digests(logs)) == expected
+    assert_same(released, path)
+
+
+@pytest.mark.parametrize("release", [V0_3], ids=str)
+@pytest.mark.parametrize("first_seed", range(0, 16 * HISTORIES, 4))
+def test_combined_features_of_schema_6_apply_as_in_the_release(first_seed, released, tmp_path):
+    path = tmp_path / "logs"
+    python(released, MIXED_HISTORY, path, *map(str, range(first_seed, first_seed + 4)))
+    assert_same(released, path)

@@ -5,17 +5,20 @@ The released source comes from the git history and runs on the current environme
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import itertools
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tocsin import ApiError, AsyncClient
 from tocsin_node.verify.scratch import Scratch
 
 ROOT = Path(__file__).parents[2]
@@ -39,6 +42,7 @@ class Release:
 
 V0_1 = Release("0.1.0", "c8614070f211b886fa8baa144a2fecbe940f0792", schema=4)
 V0_2 = Release("0.2.0", "3cf7a697ca66ba20228cac682f99a921c9c429c8", schema=5)
+V0_3 = Release("0.3.0", "b5d9ea6cd7cd3174d50663e67dff1e28f7b7791e", schema=6)
 RELEASES = (V0_1, V0_2)
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
@@ -88,6 +92,23 @@ class MixedCluster(Cluster):
             process.wait(PATIENCE_S)
         self.scratch.environment[node_id] = self._released if released else {}
         self.scratch.start_node(node_id, *flags)
+
+
+async def until_shards_use(
+    cluster: Cluster, client: AsyncClient, schema: int, shards: Iterable[int]
+) -> None:
+    """Waits until every node reports this schema in each of the shards."""
+
+    async def reached() -> bool:
+        found = set()
+        with contextlib.suppress(ApiError):
+            for shard, node_id in itertools.product(shards, cluster.scratch.node_ids):
+                with client._pinned(shard):
+                    found.add((await client.node_diagnostics(node_id)).schema)
+            return found == {schema}
+        return False
+
+    await cluster.until(f"every shard uses schema {schema}", reached)
 
 
 @pytest.fixture
