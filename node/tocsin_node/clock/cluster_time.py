@@ -7,10 +7,10 @@ a node that an operator trusts. Without a base, cluster time stands still.
 
 While a majority agrees, its wall time (the lower median) corrects cluster time:
 
-    behind by up to max_skew_ms   runs faster, by at most a tenth: a tenth of the error per second
-    behind by more                the same, and after 2 s of it that newer measurements confirm, it
-                                  is set forward at once: what is due is late, never early
-    ahead by up to max_skew_ms    runs slower, in the same way
+    behind by up to max_skew_ms   speeds up by a tenth of the error per second, and by at most 10 %
+    behind by more                speeds up, then steps forward once new measurements have
+                                  confirmed the error for 2 s; jobs fire late, never early
+    ahead by up to max_skew_ms    slows down in the same way
     ahead by more                 stands still until the majority has caught up
 
 So cluster time never goes back, and one wall clock that is wrong by hours has no effect. It is

@@ -1,8 +1,8 @@
 """The nodes of an embedded cluster, and how their time passes.
 
-    between advances   the wall clock stands; what needs no more than a moment happens in real time
-    while advancing    time goes from timer to timer as soon as nothing is left to do at an instant;
-                       where nothing but the wall clock matters, it is set forward in one step
+    between advances   the wall clock is frozen, and the loop's timers run in real time
+    while advancing    time jumps to the next timer whenever the loop is idle; if no run is leased,
+                       the wall clock jumps straight to the next due time
 
 All nodes share one wall clock. By default, time does not advance while a handler is running.
 Everything here runs on the nodes' event loop, unless noted otherwise.

@@ -1,12 +1,12 @@
 """Schedules: cron, interval and one-off times, and what clock changes do to them. Pure, no clock.
 
-    errors     BadSchedule, the one refusal
-    cron       text to value lists: the dialect
+    errors     BadSchedule
+    cron       parses expressions into lists of values
     wall       the next naive wall time that matches
     zone       offsets of the packaged zone database
-    fires      wall times to instants, with the rules for gaps and folds; the memo
+    fires      wall times to instants, with the rules for gaps and folds
     timetable  all schedules of a job: next, newest, count
-    moved      what is decided of a schedule whose zone gets other rules
+    moved      replans a schedule after its zone's rules change
     exclusion  calendars: the instants at which jobs that name them do not run
     words      preview, description and warnings for people
 

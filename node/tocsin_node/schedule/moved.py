@@ -4,10 +4,10 @@ A fixed-time cron schedule names local times. The old and the new rules each map
 instant, or to none. With M as the job's mark, up to which all occurrences are decided:
 
     old instant    new instant    the local time
-    up to M        up to M        is over
-    up to M        after M        was decided: its new instant is no occurrence (`decided_s`)
-    after M        after M        comes at its new instant; if that has passed meanwhile, late
-    after M        up to M        comes late, in the seconds right after M (`late_s`)
+    up to M        up to M        is already decided
+    up to M        after M        is already decided, so suppress its new instant (`decided_s`)
+    after M        after M        fires at its new instant, or late if that has passed
+    after M        up to M        fires late, in the seconds right after M (`late_s`)
 
 A local time that the old rules skipped counts as decided once its gap has passed. Interval-like
 schedules, and those that run in both passes of a fold, simply continue from M under the new rules.

@@ -1,6 +1,6 @@
-/* Loaded before libc into one process of a drill: bends its wall clock and its disk.
+/* An LD_PRELOAD library that injects wall clock and disk faults into one process of a drill.
 
-   The orders are four numbers in a file that is mapped into memory, so that the drill changes them
+   The settings are four numbers in a memory-mapped file, so that the drill can change them
    while the process runs. CLOCK_MONOTONIC and CLOCK_BOOTTIME stay as they are: a step of the wall
    clock does not move them either. */
 
@@ -20,8 +20,8 @@
 struct orders {
   int64_t clock_offset_ns; /* added to CLOCK_REALTIME */
   int64_t sync_delay_us;   /* slept before each fsync and fdatasync */
-  int64_t sync_error;      /* errno that they fail with, 0: they do their work */
-  int64_t disk_full;       /* files get no further room, and no file system says that it has any */
+  int64_t sync_error;      /* errno with which syncs fail; 0 for none */
+  int64_t disk_full;       /* allocations fail, and file systems report no free space */
 };
 
 static volatile struct orders *orders;
@@ -90,7 +90,7 @@ int fdatasync(int fd) { return bent_sync(real_fdatasync, fd); }
 
 int fsync(int fd) { return bent_sync(real_fsync, fd); }
 
-/* A full disk: files that have their room already can still be written where they have it. */
+/* A full disk: writes to space that is already allocated still succeed. */
 
 static int (*real_fallocate)(int, off_t, off_t);
 static int (*real_fallocate64)(int, off64_t, off64_t);
@@ -118,7 +118,7 @@ int posix_fallocate64(int fd, off64_t offset, off64_t size) {
 ssize_t write(int fd, const void *data, size_t size) {
   FIND(real_write, "write");
   struct stat about;
-  /* What a process logs on its first descriptors goes to another disk. */
+  /* Standard output and error are exempt, so that the process can still log. */
   if (full() && fd > 2 && !fstat(fd, &about) && S_ISREG(about.st_mode)) {
     errno = ENOSPC;
     return -1;
