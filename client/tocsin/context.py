@@ -237,7 +237,7 @@ class Context:
             _current.reset(token)
 
 
-class _Asked:
+class _LazyField:
     """A descriptor that reads a context field on first use, as most handlers never need it.
 
     It is a non-data descriptor, so a value in the instance's `__dict__` takes precedence.
@@ -255,10 +255,10 @@ class _Asked:
 
 for _field in fields(Context):
     if _field.name not in ("control", "run", "attempt", "fencing_token"):
-        setattr(Context, _field.name, _Asked(_field.name))
+        setattr(Context, _field.name, _LazyField(_field.name))
 
 
-def partly(control: Control, run: str, known: dict[str, object]) -> Context:
+def lazy_context(control: Control, run: str, known: dict[str, object]) -> Context:
     """Builds a context whose other fields are read from `control` on first use.
 
     This is faster than the frozen dataclass's constructor, which makes a call per field.
@@ -280,13 +280,13 @@ enter: Callable[[Context], object] = _current.set
 
 # Guards the stop state of every `Control`. It is held briefly, so one shared lock is cheaper than
 # one per attempt. It is reentrant, because a finalizer may need it while it is held.
-_switching = threading.RLock()
+_stop_lock = threading.RLock()
 
 
 def _new_lock() -> None:
     """Replaces the lock after a fork, because the thread that held it is gone."""
-    global _switching  # noqa: PLW0603 - one lock per process
-    _switching = threading.RLock()
+    global _stop_lock  # noqa: PLW0603 - one lock per process
+    _stop_lock = threading.RLock()
 
 
 if hasattr(os, "register_at_fork"):  # missing on platforms without fork
@@ -337,7 +337,7 @@ class Control:
         """Adds to the attempt's log. Output that is `in_report` is uploaded only if necessary."""
 
     def field(self, name: str) -> object:
-        """Computes a context field on its first use; see `partly`."""
+        """Computes a context field on its first use; see `lazy_context`."""
         raise AttributeError(f"Context has no attribute {name!r}")
 
     def overdue(self) -> ControlFlow | None:
@@ -353,7 +353,7 @@ class Control:
         The first cause wins, except that a lost lease replaces any other, because it leaves no time
         for a graceful stop.
         """
-        with _switching:
+        with _stop_lock:
             if isinstance(self._cause, LeaseLost):
                 return False
             if self._cause is not None and not isinstance(cause, LeaseLost):
@@ -372,7 +372,7 @@ class Control:
         return self._cause
 
     def on_stop(self, callback: Callable[[ControlFlow], None]) -> Callable[[], None]:
-        with _switching:
+        with _stop_lock:
             cause = self._cause
             self._callbacks = (*self._callbacks, callback)
         if cause is not None:
@@ -380,7 +380,7 @@ class Control:
         return lambda: self._remove(callback)
 
     def _remove(self, callback: Callable[[ControlFlow], None]) -> None:
-        with _switching, contextlib.suppress(ValueError):
+        with _stop_lock, contextlib.suppress(ValueError):
             place = self._callbacks.index(callback)
             self._callbacks = self._callbacks[:place] + self._callbacks[place + 1 :]
 

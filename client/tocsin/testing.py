@@ -26,7 +26,7 @@ from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
 from tocsin.types import Event, Part, Run
 from tocsin.worker import Worker
-from tocsin.worker._attempt import Setting, call_arguments, encoded_result
+from tocsin.worker._attempt import Environment, call_arguments, encoded_result
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._shards import ShardSessions
 
@@ -208,7 +208,7 @@ class _Recording(Control):
     """Records a handler's progress and checkpoints."""
 
     def __init__(self, progress: list[float], checkpoints: list[bytes], seconds: float) -> None:
-        self._said = progress
+        self._recorded = progress
         self._checkpoints = checkpoints
         self._seconds = seconds
         super().__init__()
@@ -216,7 +216,7 @@ class _Recording(Control):
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "progress":
-            self._said.append(value)
+            self._recorded.append(value)
         super().__setattr__(name, value)
 
     def remaining(self) -> float:
@@ -393,7 +393,7 @@ class Cluster:
         """
         session = worker._open(
             self._pool,
-            setting=Setting(
+            environment=Environment(
                 clock=lambda: self._embedded.loop.now,
                 now=lambda: self.now,
                 on_error=self._note_error,

@@ -4,7 +4,7 @@ import asyncio
 
 from tests.support.leader import Node, virtual
 from tocsin.v1 import worker_pb2
-from tocsin.worker._assigned import FIELDS, Terms
+from tocsin.worker._assigned import FIELDS, Assignment
 from tocsin_node.core.batch import BYTES_MAX, pack, single_commands
 from tocsin_node.core.model import RetryPolicy
 from tocsin_node.service.workers._assigning import put_assignments
@@ -12,9 +12,9 @@ from tocsin_node.service.workers._reports import commands_of
 
 
 def as_read_by_a_worker(frame):
-    found = [(item.lease.run, item.payload, Terms(item), 0) for item in frame.items]
+    found = [(item.lease.run, item.payload, Assignment(item), 0) for item in frame.items]
     for group in frame.groups:
-        terms = Terms(group.common, group)
+        terms = Assignment(group.common, group)
         found += [(run, group.payloads[at], terms, at) for at, run in enumerate(group.runs)]
     return {
         terms.idempotency_key(run, at): (

@@ -8,7 +8,7 @@ from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tocsin.errors import AttemptFailed
 from tocsin.worker import Worker
-from tocsin.worker._attempt import Setting
+from tocsin.worker._attempt import Environment
 
 QUEUES = ("red", "blue")
 HANDLERS = ("one", "two")
@@ -57,8 +57,8 @@ class WorkerProcess:
         self._sim.later(self._sim.rng.uniform(0, 2), WorkerProcess, self._sim, self.queues)
 
     def _open(self):
-        setting = Setting(clock=self.session_loop.time, now=self._sim.now)
-        self.session = self.worker._open(self.endpoint.pool, setting=setting)
+        setting = Environment(clock=self.session_loop.time, now=self._sim.now)
+        self.session = self.worker._open(self.endpoint.pool, environment=setting)
         self.session_loop.spawn(self._serve())
 
     async def _serve(self):

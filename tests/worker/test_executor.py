@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tocsin.worker._executor import Handover, Runner
+from tocsin.worker._executor import LoopQueue, Runner
 
 PATIENCE = 20.0
 
@@ -150,7 +150,7 @@ async def test_what_is_handed_over_by_many_threads_arrives_once_and_in_each_ones
         if len(taken) == count * threads:
             whole.set()
 
-    handover: Handover[tuple[int, int]] = Handover(loop.call_soon_threadsafe, take)
+    handover: LoopQueue[tuple[int, int]] = LoopQueue(loop.call_soon_threadsafe, take)
 
     def put(thread: int) -> None:
         for number in range(count):
@@ -172,7 +172,7 @@ async def test_what_is_handed_over_by_many_threads_arrives_once_and_in_each_ones
 async def test_what_is_added_waits_until_it_is_sent() -> None:
     wakes: list[Callable[[], None]] = []
     taken: list[list[int]] = []
-    handover: Handover[int] = Handover(wakes.append, taken.append)
+    handover: LoopQueue[int] = LoopQueue(wakes.append, taken.append)
     handover.send()
     handover.add(1)
     handover.add(2)

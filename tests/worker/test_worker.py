@@ -28,9 +28,9 @@ from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
 from tocsin.worker import GC_ALLOCATIONS, GC_DEFAULT, _connection, _session
-from tocsin.worker._assigned import Terms
-from tocsin.worker._attempt import Attempt, Host, Setting
-from tocsin.worker._executor import Handover
+from tocsin.worker._assigned import Assignment
+from tocsin.worker._attempt import Attempt, Environment, WorkerServices
+from tocsin.worker._executor import LoopQueue
 from tocsin.worker._lease import Lease
 from tocsin.worker._session import Session
 
@@ -839,7 +839,7 @@ def test_what_cannot_serve_is_refused_at_once() -> None:
 async def test_a_worker_that_finds_no_leader_says_whom_it_asks(
     kit: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_connection, "LONELY_AFTER", 0.0)
+    monkeypatch.setattr(_connection, "WARN_DISCONNECTED_AFTER", 0.0)
     worker = Worker(["127.0.0.1:1", "127.0.0.1:2"])
     worker.add_handler("a", _wait_for_ever)
     stop = asyncio.Event()
@@ -941,8 +941,10 @@ async def test_the_times_of_a_context_are_there_whenever_they_are_asked_for(kit:
 
 def test_a_context_is_freed_without_the_collector() -> None:
     lease = Lease((RUN, 41), 1, duration=30, timeout=100, received=0, deadline=30)
-    host = Host("w1", Setting(), lambda *_: concurrent.futures.Future(), Handover(print, print))
-    terms = Terms(worker_pb2.Assignments.Item())
+    host = WorkerServices(
+        "w1", Environment(), lambda *_: concurrent.futures.Future(), LoopQueue(print, print)
+    )
+    terms = Assignment(worker_pb2.Assignments.Item())
     attempt = Attempt((lease, terms, b"", 7), None, host)
     context = attempt.context()
     freed = weakref.ref(attempt), weakref.ref(context)

@@ -15,7 +15,7 @@ from tocsin._specs.job_fields import (
     WORK_FIELDS,
     Field,
 )
-from tocsin._specs.payload import check_json, check_params, check_stock
+from tocsin._specs.payload import check_built_in, check_json, check_params
 from tocsin._specs.relative_times import RelativeTime, resolve_time
 from tocsin._specs.times import known_zone
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
@@ -162,7 +162,7 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         # A user's own handler may also be called notify. Only subscriptions use the built-in one.
         subscribes = any(value for key, value in options.items() if key.startswith("notify_"))
         if handler != NOTIFY_HANDLER or subscribes:
-            check_stock(handler, payload)
+            check_built_in(handler, payload)
     return handler, payload
 
 

@@ -59,7 +59,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         if not required:
             written.pop(key, None)
     why = ""
-    for work in _ways_to_say(job):
+    for work in _work_forms(job):
         document = {"job": job.name, **work, **written}
         try:
             (read,) = read_documents({"export": dumped(document)})
@@ -95,7 +95,7 @@ _NUMBER = re.compile(r"[-+0-9.eE]+")
 _Dumper.add_representer(str, _represented)
 
 
-def _ways_to_say(job: Job) -> list[dict[str, Any]]:
+def _work_forms(job: Job) -> list[dict[str, Any]]:
     """The ways to write the handler and payload, most readable first. Some are lossy."""
     ways = []
     work = dict(_work(job))

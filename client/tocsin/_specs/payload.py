@@ -19,7 +19,7 @@ DEPTH_MAX = 500  # Handlers parse payloads recursively.
 _TOO_DEEP = f"is nested too deeply; the limit is {DEPTH_MAX} levels"
 
 
-def check_stock(handler: str, payload: bytes) -> None:
+def check_built_in(handler: str, payload: bytes) -> None:
     """Validates a payload for a built-in handler as its worker would.
 
     Raises:
@@ -53,7 +53,7 @@ def check_json(payload: bytes, *, option: str = "--payload") -> bytes:
     return payload
 
 
-def check_own(job: Job, payload: bytes) -> None:
+def check_override(job: Job, payload: bytes) -> None:
     """Validates a payload that replaces a job's payload for one run.
 
     Raises:
@@ -65,7 +65,7 @@ def check_own(job: Job, payload: bytes) -> None:
             "--payload",
             f"quote it for your shell; the content type of {job.name} is {job.content_type}",
         )
-    check_stock(job.handler, payload)
+    check_built_in(job.handler, payload)
 
 
 def json_object(payload: bytes) -> dict[str, Any] | None:

@@ -40,8 +40,8 @@ _REPEATABLE_REASONS = _LEADERLESS | {
 }
 # A failure without a reason comes from gRPC: the connection broke, which it reports under several
 # codes, or the try timed out.
-_TORN = frozenset({"INTERNAL", "UNKNOWN"})
-_REPEATABLE_CODES = _TORN | {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"}
+_BROKEN_CONNECTION = frozenset({"INTERNAL", "UNKNOWN"})
+_REPEATABLE_CODES = _BROKEN_CONNECTION | {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"}
 # gRPC's error texts for a try that was never sent.
 _UNRESOLVED = ("errors resolving", "DNS resolution failed", "empty address list")
 _NEVER_SENT = ("failed to connect", *_UNRESOLVED)
@@ -218,7 +218,7 @@ def _kind_and_hint(
         return kind, "the cluster is overloaded; retry later"
     if uncertain and any(failure.reason == "OUTCOME_UNKNOWN" for failure in failures):
         return OutcomeUnknown, "the leader was lost during the request"
-    if uncertain and any(_is_torn(failure) for failure in failures):
+    if uncertain and any(_is_broken_connection(failure) for failure in failures):
         return OutcomeUnknown, "the connection was lost during the request"
     if failures and failures[-1].reason in _MISDIRECTED:
         return Unavailable, "the namespace is moving to another shard (shard moves); retry later"
@@ -234,7 +234,7 @@ def _kind_and_hint(
             DeadlineExceeded,
             "nodes are not responding: check whether they are frozen or overloaded",
         )
-    if any(failure.reason or _is_torn(failure) for failure in last):
+    if any(failure.reason or _is_broken_connection(failure) for failure in last):
         return (
             Unavailable,
             "no reachable node can serve the request: check their health (cluster status)",
@@ -266,8 +266,8 @@ def is_leaderless(failure: Failure) -> bool:
     return failure.reason in _LEADERLESS
 
 
-def _is_torn(failure: Failure) -> bool:
-    return not failure.reason and failure.code in _TORN
+def _is_broken_connection(failure: Failure) -> bool:
+    return not failure.reason and failure.code in _BROKEN_CONNECTION
 
 
 def _is_repeatable(failure: Failure) -> bool:

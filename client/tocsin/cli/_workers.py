@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tocsin.types import Job, Run
 
 # The command and default queue of each built-in worker, by handler.
-_STOCK = {
+_BUILT_IN = {
     SHELL_HANDLER: ("tocsin worker shell", "default"),
     HTTP_HANDLER: ("tocsin worker http", "default"),
     CELERY_HANDLER: ("tocsin worker celery APP", "default"),
@@ -38,8 +38,8 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
     if any(job.handler in each.handlers and job.queue in each.queues for each in workers):
         return ""
     missing = f"no worker offers handler {job.handler} on queue {job.queue} yet"
-    if job.handler in _STOCK:
-        command, queue = _STOCK[job.handler]
+    if job.handler in _BUILT_IN:
+        command, queue = _BUILT_IN[job.handler]
         command += options if job.queue == queue else f"{options} --queue {job.queue}"
         missing += f"; start one: {command}"
     return missing

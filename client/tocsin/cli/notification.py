@@ -374,12 +374,15 @@ def test(ctx: click.Context, settings: Settings, /, *, name: str, wait_timeout: 
         except WaitTimeout:
             run = client.get_run(started.name)
     _output.show_object(
-        settings, lambda: as_json(run), name=run.name, text=lambda: click.echo(_told(run))
+        settings,
+        lambda: as_json(run),
+        name=run.name,
+        text=lambda: click.echo(_delivery_summary(run)),
     )
     ctx.exit(exit_code(run))
 
 
-def _told(run: Run) -> str:
+def _delivery_summary(run: Run) -> str:
     error = next((each.error for each in reversed(run.attempts) if each.error), None)
     why = f": {summary(error.message) or error.kind}" if error else ""
     if not run.state.is_final:

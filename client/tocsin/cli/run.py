@@ -393,7 +393,7 @@ def wait(
 _NAMES = click.argument("names", nargs=-1, metavar="[RUN...]", shell_complete=_complete.runs)
 
 
-def _wide_options(function: Function) -> Function:
+def _bulk_options(function: Function) -> Function:
     """The options of a command that changes runs, by name or by filter."""
     options = (
         click.option(
@@ -420,7 +420,7 @@ def _wide_options(function: Function) -> Function:
 
 @run.command(short_help="Cancel runs.")
 @_NAMES
-@_wide_options
+@_bulk_options
 @click.option("--reason", default="", help="Reason for cancelling, shown with the runs.")
 @global_options
 @pass_settings
@@ -432,7 +432,7 @@ def cancel(
     *,
     names: Sequence[str],
     reason: str,
-    **wide: Any,
+    **bulk: Any,
 ) -> None:
     """Cancel runs. A pending run ends immediately; a leased run ends when its worker stops it.
 
@@ -448,20 +448,20 @@ def cancel(
       tocsin run cancel --filter 'queue=slow state=PENDING' --dry-run
       tocsin run cancel --filter '*' --job billing/ --yes
     """
-    if _by_filter(names, wide["filter_"], wide["job"]):
+    if _by_filter(names, bulk["filter_"], bulk["job"]):
         _sweep(
             settings,
             lambda client, **options: client.cancel_matching(
-                wide["filter_"], parent_of(wide["job"]), reason, **options
+                bulk["filter_"], parent_of(bulk["job"]), reason, **options
             ),
-            parent=parent_of(wide["job"]),
+            parent=parent_of(bulk["job"]),
             verb="cancel",
             done="cancel requested for",
-            dry_run=wide["dry_run"],
-            yes=wide["yes"],
+            dry_run=bulk["dry_run"],
+            yes=bulk["yes"],
         )
         return
-    if wide["dry_run"]:
+    if bulk["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     for name in filter(is_job, names):
         every = f"tocsin run cancel --filter '*' --job {name}"
@@ -484,11 +484,11 @@ def cancel(
     is_flag=True,
     help="Also retry the runs that failed as upstream-unmet and need these.",
 )
-@_wide_options
+@_bulk_options
 @global_options
 @pass_settings
 @click.pass_context
-def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **wide: Any) -> None:
+def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **bulk: Any) -> None:
     """Requeue failed or cancelled runs with a full set of attempts.
 
     A job's name means its newest run. A run keeps its idempotency key. It also keeps its original
@@ -505,23 +505,23 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
       tocsin run retry --filter 'state=FAILED ended>=2026-11-29T07:00:00Z' --dry-run
       tocsin run retry --filter state=FAILED --job billing/report --yes
     """
-    if _by_filter(names, wide["filter_"], wide["job"]):
-        if wide["downstream"]:
+    if _by_filter(names, bulk["filter_"], bulk["job"]):
+        if bulk["downstream"]:
             raise click.UsageError("--downstream needs the names of runs, not a --filter")
         refused = _sweep(
             settings,
             lambda client, **options: client.retry_matching(
-                wide["filter_"],
-                parent_of(wide["job"]),
-                current_definition=wide["current"],
-                ignore_needs=wide["ignore_needs"],
+                bulk["filter_"],
+                parent_of(bulk["job"]),
+                current_definition=bulk["current"],
+                ignore_needs=bulk["ignore_needs"],
                 **options,
             ),
-            parent=parent_of(wide["job"]),
+            parent=parent_of(bulk["job"]),
             verb="retry",
             done="requeued",
-            dry_run=wide["dry_run"],
-            yes=wide["yes"],
+            dry_run=bulk["dry_run"],
+            yes=bulk["yes"],
         )
         if refused:
             _output.note(
@@ -530,15 +530,15 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             )
             ctx.exit(4)
         return
-    if wide["dry_run"]:
+    if bulk["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
         names = tuple(_run_or_newest(client, name) for name in names)
         results = client.retry_runs(
             names,
-            current_definition=wide["current"],
-            ignore_needs=wide["ignore_needs"],
-            downstream=wide["downstream"],
+            current_definition=bulk["current"],
+            ignore_needs=bulk["ignore_needs"],
+            downstream=bulk["downstream"],
         )
     _show_results(ctx, settings, results, done="requeued")
 
@@ -595,7 +595,7 @@ def _sweep(
         def tell() -> None:
             click.echo(text)
             if dry_run:
-                _tell_jobs(result)
+                _print_job_counts(result)
 
         _output.show_object(settings, lambda: data, name=str(result.changed_count), text=tell)
 
@@ -622,7 +622,7 @@ def _sweep(
     return left
 
 
-def _tell_jobs(found: WideChange) -> None:
+def _print_job_counts(found: WideChange) -> None:
     """Prints the number of matching runs for each job."""
     width = max((len(str(count)) for count in found.matched_jobs.values()), default=0)
     for job, count in found.matched_jobs.items():

@@ -83,7 +83,7 @@ def plan(settings: Settings, /, *, limit: int) -> None:
       tocsin cluster tzdata plan -o json | jq -r '.moves[] | select(.late) | .job'
     """
     with settings.client() as client:
-        found = _whole(client.plan_tzdata(), limit)
+        found = _merged_pages(client.plan_tzdata(), limit)
     _output.show_object(
         settings,
         lambda: as_json(found),
@@ -128,7 +128,7 @@ def _waited(client: Client, done: TzdataApplied) -> TzdataApplied:
     return done
 
 
-def _whole(pages: Iterator[TzdataPlan], limit: int) -> TzdataPlan:
+def _merged_pages(pages: Iterator[TzdataPlan], limit: int) -> TzdataPlan:
     """Merges the pages, up to `limit` moves. `next_page_token` is set if there are more."""
     found = next(pages)
     moves = list(found.moves)

@@ -30,7 +30,7 @@ LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives 
 
 # The outcome of a trigger: its run, its failure, or None if it was not sent.
 Outcome = run_pb2.Run | Failure | None
-_Asked = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
+_Pending = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
 
 
 class Triggers:
@@ -38,20 +38,20 @@ class Triggers:
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._under_way = 0
-        self._lines: dict[Pool, _Line] = {}
-        self._understood = True  # False once a node turns out not to support the stream
+        self._in_flight = 0
+        self._batchers: dict[Pool, _Batcher] = {}
+        self._is_supported = True  # False once a node turns out not to support the stream
 
     async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
         """Triggers a job and returns its run. Raises the errors of `Pool.call`."""
         since = time.monotonic()
         outcome: Outcome = None
-        self._under_way += 1
+        self._in_flight += 1
         try:
-            if self._under_way > 1 and self._may_stream(request):
+            if self._in_flight > 1 and self._may_stream(request):
                 pool = await self._pool.locate(request, within)
-                line = self._line_on(pool, asyncio.get_running_loop())
-                outcome = await line.ask(request, within - (time.monotonic() - since))
+                batcher = self._batcher_for(pool, asyncio.get_running_loop())
+                outcome = await batcher.ask(request, within - (time.monotonic() - since))
             if isinstance(outcome, run_pb2.Run):
                 return outcome
             response = await self._pool.call(
@@ -59,35 +59,35 @@ class Triggers:
             )
             return response.run
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def close(self) -> None:
         """Closes the streams. Their pending triggers continue as single calls."""
-        lines, self._lines = self._lines, {}
-        for line in lines.values():
-            if line.loop is asyncio.get_running_loop():
-                await line.close()
+        batchers, self._batchers = self._batchers, {}
+        for batcher in batchers.values():
+            if batcher.loop is asyncio.get_running_loop():
+                await batcher.close()
 
     def _may_stream(self, request: job_pb2.TriggerJobRequest) -> bool:
         """A repeated request ID needs a single call, which carries its first send time."""
         return (
-            self._understood
+            self._is_supported
             and len(request.payload_override) <= LARGE_BYTES
             and not (request.params or request.args or request.env)
             and self._pool.begins(request.request_id)
         )
 
-    def _line_on(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Line:
-        line = self._lines.get(pool)
-        if line is None or line.over or line.loop is not loop:
-            line = self._lines[pool] = _Line(pool, loop, self._on_old_node)
-        return line
+    def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:
+        batcher = self._batchers.get(pool)
+        if batcher is None or batcher.over or batcher.loop is not loop:
+            batcher = self._batchers[pool] = _Batcher(pool, loop, self._on_old_node)
+        return batcher
 
     def _on_old_node(self) -> None:
-        self._understood = False
+        self._is_supported = False
 
 
-class _Line:
+class _Batcher:
     """The trigger stream to one shard's leader. It reconnects as needed, and ends when idle."""
 
     def __init__(
@@ -97,8 +97,8 @@ class _Line:
         self.over = False
         self._pool = pool
         self._on_old_node = on_old_node
-        self._queue: deque[_Asked] = deque()
-        self._sent: dict[int, list[_Asked]] = {}  # by message number
+        self._queue: deque[_Pending] = deque()
+        self._sent: dict[int, list[_Pending]] = {}  # by message number
         self._seq = 0
         self._answered = False  # the current stream has had a response
         self._heard_time = 0.0  # the last response, or the first send after an idle period
@@ -194,7 +194,7 @@ class _Line:
         if len(self._sent) >= (UNANSWERED_MAX if self._answered else 1):
             return None
         message = job_pb2.StreamTriggersRequest(seq=self._seq + 1)
-        asked: list[_Asked] = []
+        asked: list[_Pending] = []
         size_bytes = 0
         most = min(MESSAGE_TRIGGERS, max(SHARE_MIN, len(self._queue) // 2))
         while self._queue and len(asked) < most and size_bytes < MESSAGE_BYTES:

@@ -58,7 +58,7 @@ class _Handle(Run):
         return handle
 
 
-class _Unread:
+class _LazyField:
     """A descriptor that decodes all the fields of a handle when one is first read."""
 
     def __init__(self, name: str) -> None:
@@ -76,7 +76,7 @@ class _Unread:
 
 
 for _field in dataclasses.fields(Run):
-    setattr(_Handle, _field.name, _Unread(_field.name))
+    setattr(_Handle, _field.name, _LazyField(_field.name))
 
 
 class AsyncTriggeredRun(_Handle):

@@ -43,7 +43,7 @@ _Group = worker_pb2.Assignments.Group
 _NO_GROUP = _Group()
 
 
-class Terms:
+class Assignment:
     """The assignment of one run, or of a group of runs with the same settings.
 
     Attributes:
@@ -93,4 +93,4 @@ class Terms:
 
 
 # A run's lease, assignment and payload, and its index in its group.
-Assigned = tuple[Lease, Terms, bytes, int]
+Assigned = tuple[Lease, Assignment, bytes, int]

@@ -22,13 +22,13 @@ from tocsin._convert.run import wire_details
 from tocsin._platform.clock import boottime
 from tocsin._signature import misfit
 from tocsin._tracing import spans
-from tocsin.context import Context, Control, enter, partly
+from tocsin.context import Context, Control, enter, lazy_context
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
 from tocsin.worker import _logging, _output, _process
 from tocsin.worker._assigned import FIELDS, Assigned
-from tocsin.worker._executor import Handover
+from tocsin.worker._executor import LoopQueue
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Lease
@@ -67,7 +67,7 @@ def _utc_now() -> datetime:
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class Environment:
     """The worker's clocks and error callback, which the test kit replaces.
 
     Attributes:
@@ -139,7 +139,9 @@ class Handler:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
-        object.__setattr__(self, "takes_nothing", not self.raw and _fits_alone(self.function))
+        object.__setattr__(
+            self, "takes_nothing", not self.raw and _takes_only_context(self.function)
+        )
         if self.timeout is not None and self.timeout <= timedelta(0):
             raise ValueError(f"timeout is {self.timeout}: it must be above zero")
         if self.is_async and (self.in_process or self.interrupt):
@@ -161,7 +163,7 @@ class Handler:
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class WorkerServices:
     """The services and settings that all attempts of a running worker share.
 
     Attributes:
@@ -171,9 +173,9 @@ class Host:
     """
 
     worker_id: str
-    setting: Setting
+    environment: Environment
     save: Callable[[Lease, bytes], concurrent.futures.Future[None]]
-    ends: Handover[list[Ended]]
+    ends: LoopQueue[list[Ended]]
     logs: Uploader | None = None
     hooks: Hooks | None = None
     secrets: Secrets = field(default_factory=Secrets)
@@ -181,7 +183,7 @@ class Host:
     ended: list[Ended] = field(default_factory=list)
     traced: bool = field(default_factory=spans.enabled)
 
-    def tell(self) -> None:
+    def flush(self) -> None:
         """Sends the buffered reports to the session. Call it on the loop of the async handlers."""
         if self.ended:
             self.ends.put(self.ended.copy())
@@ -195,22 +197,24 @@ class Attempt(Control):
     """
 
     __slots__ = (
-        *("__weakref__", "_clock", "_handler", "_host", "_index", "_lease", "_payload"),
-        *("_details", "_terms", "_timeout_time", "name"),
+        *("__weakref__", "_clock", "_handler", "_services", "_index", "_lease", "_payload"),
+        *("_details", "_assignment", "_timeout_time", "name"),
     )
 
-    def __init__(self, assigned: Assigned, handler: Handler | None, host: Host) -> None:
+    def __init__(
+        self, assigned: Assigned, handler: Handler | None, services: WorkerServices
+    ) -> None:
         # Inlines `Control.__init__`, because calling it would double the cost of this constructor.
         self.progress = 0.0
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
-        lease, self._terms, self._payload, self._index = assigned
+        lease, self._assignment, self._payload, self._index = assigned
         self._lease = lease
         self.name = lease.key[0]
         self._handler = handler
-        self._host = host
-        self._clock = host.setting.clock
+        self._services = services
+        self._clock = services.environment.clock
         if handler is not None and handler.timeout is not None:
             lease.timeout = min(lease.timeout, handler.timeout.total_seconds())
         self._timeout_time = (lease.started or lease.received) + lease.timeout
@@ -221,10 +225,10 @@ class Attempt(Control):
         return max(0.0, self._timeout_time - self._clock())
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
-        return self._host.save(self._lease, data)
+        return self._services.save(self._lease, data)
 
     def secret(self, namespace: str, name: str) -> str:
-        value = self._host.secrets.get(namespace, name)
+        value = self._services.secrets.get(namespace, name)
         _logging.install()
         revealed.add(value)
         return value
@@ -249,11 +253,11 @@ class Attempt(Control):
 
     @property
     def uploader(self) -> Uploader | None:
-        return self._host.logs
+        return self._services.logs
 
     @property
     def captures_logging(self) -> bool:
-        return self._host.capture_logging
+        return self._services.capture_logging
 
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         if self.uploader is not None:
@@ -261,25 +265,25 @@ class Attempt(Control):
 
     def field(self, name: str) -> object:
         if name in FIELDS:
-            return self._terms.field(name, self._index)
+            return self._assignment.field(name, self._index)
         if name == "params":  # not in FIELDS, whose values are shared by a group
-            return json.loads(text) if (text := self._terms.item.params) else {}
+            return json.loads(text) if (text := self._assignment.item.params) else {}
         if name == "idempotency_key":
-            return self._terms.idempotency_key(self.name, self._index)
+            return self._assignment.idempotency_key(self.name, self._index)
         if name == "job":
             return self.name.rpartition("/")[0]
         if name == "part":
             return self.name.partition("@")[2]
         if name == "worker_id":
-            return self._host.worker_id
+            return self._services.worker_id
         if name == "deadline":
             left = min(self._timeout_time - self._clock(), TIMEOUT_MAX)
-            return self._host.setting.now() + timedelta(seconds=left)
+            return self._services.environment.now() + timedelta(seconds=left)
         return super().field(name)
 
     def context(self) -> Context:
         """Builds a context. Storing it here would create a reference cycle for every run."""
-        return partly(self, self.name, self._terms.known)
+        return lazy_context(self, self.name, self._assignment.known)
 
     # Plain handlers: the `BlockingCall` interface
 
@@ -298,24 +302,24 @@ class Attempt(Control):
             elif handler.in_process:
                 result = self._traced(self._in_process, handler)
                 report = self._with_details(Item(lease=wire_lease(self._lease), result=result))
-            elif self._host.hooks is None:
+            elif self._services.hooks is None:
                 report = self._traced(self._on_thread, handler)
             else:
-                report, retire = self._between_hooks(self._host.hooks, handler)
+                report, retire = self._between_hooks(self._services.hooks, handler)
         except BaseException as error:
             report = self.from_error(error)
             retire = not handler.in_process
-        self._host.ends.add([(self._lease, report)])
+        self._services.ends.add([(self._lease, report)])
         return retire
 
     def no_thread(self, error: RuntimeError) -> None:
         log.error("%s: could not start a thread: %s", self.name, error)
-        message = f"worker {self._host.worker_id} could not start a thread: {error}"
+        message = f"worker {self._services.worker_id} could not start a thread: {error}"
         self.end(self.failed(NO_THREAD, message, retryable=True))
 
     def _traced(self, run: Callable[[Handler, Context], bytes], handler: Handler) -> bytes:
         context = self.context()
-        if not self._host.traced:
+        if not self._services.traced:
             return run(handler, context)
         with spans.attempt_span(context):
             return run(handler, context)
@@ -351,8 +355,8 @@ class Attempt(Control):
             context=context,
             interrupt=handler.interrupt,
             ends=self._timeout_time if is_real else None,
-            hooks=self._host.hooks or Hooks(),
-            secrets=self._host.secrets,
+            hooks=self._services.hooks or Hooks(),
+            secrets=self._services.secrets,
         )
         return _process.run(work, self, grace=handler.grace)
 
@@ -369,13 +373,15 @@ class Attempt(Control):
         if is_over and self.stopped() is not None:  # stopped while it was queued
             self._end_soon(self.from_error(asyncio.CancelledError()))
             return None
-        context = partly(self, self.name, self._terms.known)
+        context = lazy_context(self, self.name, self._assignment.known)
         enter(context)  # the runner gives each call its own context variables
         coroutine: Coroutine[Any, Any, Any]
-        if self._host.traced or self._host.hooks is not None:
+        if self._services.traced or self._services.hooks is not None:
             coroutine = self._wrapped_async(handler, context)
         elif (
-            handler.takes_nothing and self._payload in _NO_ARGUMENTS and not self._terms.has_params
+            handler.takes_nothing
+            and self._payload in _NO_ARGUMENTS
+            and not self._assignment.has_params
         ):
             coroutine = handler.function(context)
         else:
@@ -387,12 +393,12 @@ class Attempt(Control):
 
         async def call() -> Any:
             value = await self._call(handler, context)()
-            if self._host.hooks is not None:
+            if self._services.hooks is not None:
                 encoded_result(value, raw=handler.raw)  # so that hooks see an invalid result fail
             return value
 
-        with spans.attempt_span(context) if self._host.traced else contextlib.nullcontext():
-            return await (self._host.hooks or Hooks()).around_async(context, call)
+        with spans.attempt_span(context) if self._services.traced else contextlib.nullcontext():
+            return await (self._services.hooks or Hooks()).around_async(context, call)
 
     def waits(self, task: asyncio.Task[None]) -> None:
         """Makes a stop request cancel the task. Needed only once the handler has suspended."""
@@ -405,7 +411,7 @@ class Attempt(Control):
 
     def done(self, value: Any, error: BaseException | None) -> None:
         if error is None and value is None:  # fast path: most handlers return None
-            self._host.ended.append((self._lease, b""))
+            self._services.ended.append((self._lease, b""))
             return
         report: Report
         if error is None:
@@ -423,12 +429,12 @@ class Attempt(Control):
 
     def _end_soon(self, report: Report) -> None:
         """Buffers the report. The runner sends it with others that end at about the same time."""
-        self._host.ended.append((self._lease, report))
+        self._services.ended.append((self._lease, report))
 
     # Shared by both kinds of handler
 
     def end(self, report: Report) -> None:
-        self._host.ends.put([(self._lease, report)])
+        self._services.ends.put([(self._lease, report)])
 
     def _known_handler(self) -> Handler:
         assert self._handler is not None, "the attempt has no handler"
@@ -501,8 +507,8 @@ class Attempt(Control):
 
     def _from_error(self, error: BaseException) -> Item:
         run, attempt = self.name, self._lease.attempt
-        if self._host.setting.on_error is not None:
-            self._host.setting.on_error(run, attempt, error)
+        if self._services.environment.on_error is not None:
+            self._services.environment.on_error(run, attempt, error)
         cause = self.stopped()
         if isinstance(error, ControlFlow):
             cause = error
@@ -595,7 +601,7 @@ def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
         inspect.signature(function).bind(None, **dict.fromkeys(names))
 
 
-def _fits_alone(function: _Function) -> bool:
+def _takes_only_context(function: _Function) -> bool:
     try:
         _check_fit(function, ())
     except (TypeError, ValueError):  # it needs arguments, or has no signature

@@ -21,7 +21,7 @@ FIRST_FRAME_WITHIN = 3.0  # seconds allowed from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 TICK = 0.25  # seconds between checks; the most by which a deadline is noticed late
 URGENT_PAUSE_MAX = 0.2  # seconds between dials, while a new leader could still confirm a lease
-LONELY_AFTER = 10.0  # seconds without a session before a warning is logged
+WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code, and retries all others forever. One
 # is not enough, because a process that freezes during the handshake can be rejected through no
@@ -51,12 +51,12 @@ class Connection:
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
         self._relayed_to = ""  # the leader, if the latest stream reaches it through another process
         self._is_pinned = shard != HOME
-        pool.tells = False  # leader changes are logged here, after the handshake
+        pool.logs_leader = False  # leader changes are logged here, after the handshake
         self._clock = clock
         self._retry = Retry()
         self._avoid: str | None = None
         self._welcomed = False  # the leader accepted the latest stream
-        self._alone_since = clock()
+        self._disconnected_since = clock()
         self._warned = False
         self._suspended = False  # the token's suspension was logged since the last session
         self._refusals = 0
@@ -64,7 +64,7 @@ class Connection:
 
     def start(self) -> None:
         """Marks the start of the search for a leader."""
-        self._alone_since = self._clock()
+        self._disconnected_since = self._clock()
         if self._shard == HOME:
             log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
 
@@ -73,7 +73,7 @@ class Connection:
 
         The relay may be another shard's process, on which this session must not depend.
         """
-        self._next_pool, pool.tells = pool, False
+        self._next_pool, pool.logs_leader = pool, False
 
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
@@ -126,7 +126,7 @@ class Connection:
                 rejection is only logged: its copy of the access rules may be behind.
         """
         if self._welcomed:
-            self._alone_since, self._warned, self._refusals = self._clock(), False, 0
+            self._disconnected_since, self._warned, self._refusals = self._clock(), False, 0
             self._left, self._suspended = (self._clock(), failure), False
             # Reset the back-off, so that a second leader change soon after is handled just as fast.
             self._retry.succeeded()
@@ -134,11 +134,13 @@ class Connection:
             if not self._suspended:
                 log.warning("waiting: %s", failure.message)
             self._suspended = self._warned = True
-        elif self._clock() - self._alone_since > LONELY_AFTER and not self._warned:
+        elif (
+            self._clock() - self._disconnected_since > WARN_DISCONNECTED_AFTER and not self._warned
+        ):
             self._warned = True
             asked = ", ".join(dict.fromkeys(self._pool.nodes.values()))
             of_shard = f" of shard {self._shard}" if self._is_pinned else ""
-            what = f"no leader{of_shard} for {LONELY_AFTER:.0f} s"
+            what = f"no leader{of_shard} for {WARN_DISCONNECTED_AFTER:.0f} s"
             log.warning("%s among %s: %s", what, asked, failure.summary())
         again = self._retry.next(failure)
         self._retry.failures.clear()  # never read, and would grow without bound

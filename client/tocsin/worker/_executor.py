@@ -23,7 +23,7 @@ _UNBEGUN = object()
 _T = TypeVar("_T")
 
 
-class Handover(Generic[_T]):
+class LoopQueue(Generic[_T]):
     """A thread-safe queue that delivers items to another event loop, in order and in batches.
 
     Args:
@@ -38,19 +38,19 @@ class Handover(Generic[_T]):
     ) -> None:
         self._wake = wake
         self._take = take
-        self._things: deque[_T] = deque()
+        self._items: deque[_T] = deque()
         # Queues an item for the next `send`. Bound directly to the deque for speed.
-        self.add: Callable[[_T], None] = self._things.append
+        self.add: Callable[[_T], None] = self._items.append
         self._awake = False  # a wake-up is scheduled; an extra one is harmless
 
-    def put(self, thing: _T) -> None:
+    def put(self, item: _T) -> None:
         """Queues an item and delivers everything that is queued."""
-        self._things.append(thing)
+        self._items.append(item)
         self.send()
 
     def send(self) -> None:
         """Schedules the delivery of the queued items."""
-        if self._things and not self._awake:
+        if self._items and not self._awake:
             self._awake = True
             self._wake(self._deliver)
 
@@ -58,7 +58,7 @@ class Handover(Generic[_T]):
         # Clear the flag first, so that an item added from here on schedules another wake-up.
         self._awake = False
         # This is the only consumer, so the deque cannot shrink during the loop.
-        found = [self._things.popleft() for _ in range(len(self._things))]
+        found = [self._items.popleft() for _ in range(len(self._items))]
         if found:
             self._take(found)
 
@@ -85,26 +85,26 @@ class Runner:
     continues with the remaining calls. Each call has its own copy of the context variables.
 
     Args:
-        tell: called once after each batch of calls that ended without yielding to the loop.
+        flush: called once after each batch of calls that ended without yielding to the loop.
         new_context: creates the context variables for one call.
     """
 
     def __init__(
         self,
-        tell: Callable[[], object] = lambda: None,
+        flush: Callable[[], object] = lambda: None,
         new_context: Callable[[], contextvars.Context] = contextvars.copy_context,
     ) -> None:
         self._new_context = new_context
-        self._tell = tell
+        self._flush = flush
         self._calls: deque[Call] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
         self._turn: object | None = None  # identifies the task that takes the next call
 
     def add(self, calls: Iterable[Call]) -> None:
         self._calls.extend(calls)
-        self._go_on()
+        self._start_task()
 
-    def _go_on(self) -> None:
+    def _start_task(self) -> None:
         if self._turn is not None or not self._calls:
             return
         self._turn = turn = object()
@@ -114,7 +114,7 @@ class Runner:
         def over(task: asyncio.Task[None]) -> None:
             # A done callback runs even if the task was cancelled before it started.
             self._tasks.discard(task)
-            self._tell()
+            self._flush()
             self._end_turn(turn)
 
         task.add_done_callback(over)
@@ -122,7 +122,7 @@ class Runner:
     def _end_turn(self, turn: object) -> None:
         if self._turn is turn:
             self._turn = None
-            self._go_on()
+            self._start_task()
 
     async def _take(self, turn: object) -> None:
         task = asyncio.current_task()
@@ -142,7 +142,7 @@ class Runner:
                     if value is not _UNBEGUN:
                         _done(call, value, None)
                 else:
-                    self._tell()
+                    self._flush()
                     self._end_turn(turn)  # a new task continues with the remaining calls
                     call.waits(task)
                     await _end_of(call, _steps(run, coroutine, value))
@@ -151,7 +151,7 @@ class Runner:
                 # The call cancelled the current task. Leave, so that no other call is cancelled.
                 break
             if time.monotonic() >= until:
-                self._tell()
+                self._flush()
                 await asyncio.sleep(0)
                 until = time.monotonic() + SLICE_S
         self._end_turn(turn)

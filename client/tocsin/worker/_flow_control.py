@@ -18,7 +18,7 @@ CUT_EVERY = 0.5  # seconds between cuts, so that one backlog does not cause seve
 PORTIONS = 2  # parts of the window, so that one executes while the next is being granted
 
 
-class Pace:
+class StartWindow:
     """The flow-control window of one worker process.
 
     Attributes:

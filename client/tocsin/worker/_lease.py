@@ -94,7 +94,7 @@ class LeaseTable:
     def __init__(self) -> None:
         self._leases: dict[Key, Lease] = {}
         self._newest: dict[str, Lease] = {}  # by run
-        self.next_look = float("inf")  # no attempt needs to be stopped before this time
+        self.next_check = float("inf")  # no attempt needs to be stopped before this time
         self._sent: dict[int, tuple[float, Sequence[Key]]] = {}  # by heartbeat number, oldest first
         self._proven = float("-inf")  # the session's node was still the leader at this time
 
@@ -124,7 +124,7 @@ class LeaseTable:
         for lease in leases:
             key = lease.key
             self._leases[key] = self._newest[key[0]] = lease
-        self._look_by(deadline)
+        self._check_by(deadline)
         return leases
 
     def older(self, keys: Iterable[Key]) -> list[Key]:
@@ -157,10 +157,10 @@ class LeaseTable:
 
     def watch(self, leases: Iterable[Lease], now: float) -> None:
         """Schedules a check for the earliest timeout among attempts that start now."""
-        self._look_by(now + min(map(_timeout, leases), default=float("inf")))
+        self._check_by(now + min(map(_timeout, leases), default=float("inf")))
 
-    def _look_by(self, stop_time: float) -> None:
-        self.next_look = min(self.next_look, stop_time)
+    def _check_by(self, stop_time: float) -> None:
+        self.next_check = min(self.next_check, stop_time)
 
     def sent(self, seq: int, keys: Sequence[Key], now: float) -> None:
         """Records a heartbeat for these leases. Call it just before sending."""
@@ -201,7 +201,7 @@ class LeaseTable:
                 deadline = _deadline(self._proven, duration)
                 recent = now - self._proven <= duration * PROOF_AGE_MAX
                 complete &= recent
-                self._look_by(deadline)
+                self._check_by(deadline)
             if recent and not lease.confirmed:
                 lease.deadline, lease.confirmed = deadline, True
         return complete
@@ -224,7 +224,7 @@ class LeaseTable:
         A lease that timed out stays held until its report has reached the leader.
         """
         ended: list[tuple[Lease, End]] = []
-        if now < self.next_look:
+        if now < self.next_check:
             return ended
         for lease in list(self._leases.values()):
             if lease.finished:
@@ -235,7 +235,7 @@ class LeaseTable:
             elif now >= lease.stop_time:
                 ended.append((lease, End.TIMED_OUT))
                 lease.timeout = float("inf")
-        self.next_look = self.next_stop() or float("inf")
+        self.next_check = self.next_stop() or float("inf")
         return ended
 
     def next_stop(self) -> float | None:
@@ -260,7 +260,7 @@ class LeaseTable:
         # The first confirmation replaces the deadline, even with an earlier one.
         if not lease.confirmed or deadline > lease.deadline:
             lease.deadline = deadline
-            self._look_by(deadline)
+            self._check_by(deadline)
         lease.confirmed = True
 
 

@@ -122,7 +122,7 @@ class Uploader:
     async def _serve(self) -> None:
         quiet_poller(asyncio.get_running_loop())
         pool = self._new_pool()
-        pool.tells = False
+        pool.logs_leader = False
         try:
             while not self._closed and (self._logs or not self._closing):
                 if self._overflowed:

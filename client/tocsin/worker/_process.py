@@ -266,10 +266,10 @@ def _call(work: Work, pipe: Connection) -> None:
     except ControlFlow as cause:
         control.send(("stopped", type(cause).__name__, text_of(cause)))
     except BaseException as error:
-        control.send(("failed", *_told(work, error)))
+        control.send(("failed", *_failure_fields(work, error)))
 
 
-def _told(work: Work, error: BaseException) -> tuple[str, str, bool, float | None, str]:
+def _failure_fields(work: Work, error: BaseException) -> tuple[str, str, bool, float | None, str]:
     """The arguments of `_failed`, followed by the traceback. Never raises."""
     try:
         trace = traceback_of(error)

@@ -25,7 +25,7 @@ from tocsin._transport.channel import Pool, SessionStream, StreamBroken
 from tocsin._transport.retry import Failure
 from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
-from tocsin.worker._assigned import Assigned, Terms
+from tocsin.worker._assigned import Assigned, Assignment
 from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, TICK, Connection
 from tocsin.worker._heartbeats import Heartbeats
@@ -274,7 +274,7 @@ class Session:
     async def _dial_until_done(self) -> None:
         self._connection.start()
         while not self._is_done():
-            failure = await self._converse()
+            failure = await self._run_stream()
             if failure is None or self._is_done():
                 return
             await self._pause(self._connection.failed(failure))
@@ -286,7 +286,7 @@ class Session:
             self._wake.clear()
             await self._woken(min(left, TICK))
 
-    async def _converse(self) -> Failure | None:
+    async def _run_stream(self) -> Failure | None:
         """Runs one stream from Hello to its end. Returns its failure, or None once drained."""
         self._begin_stream()
         hello = self._hello()
@@ -334,7 +334,7 @@ class Session:
         self._assign_seq = 0
         self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
         self._credit_sent = float("-inf")
-        self._looks_at = float("-inf")  # when the sleeping writer will wake up by itself
+        self._writer_wake_time = float("-inf")  # when the sleeping writer will wake up by itself
         self._drain_sent = False
         self._has_backlog = False
 
@@ -365,11 +365,11 @@ class Session:
         acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
         count it as an attempt.
         """
-        said = self.table.keys() | self._lost | self._void  # listed below, or known to have ended
+        known = self.table.keys() | self._lost | self._void  # listed below, or known to have ended
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)
             for run, token in {**self._running, **self._unacknowledged}
-            if (run, token) not in said
+            if (run, token) not in known
         ]
         return [wire_lease(lease) for lease in self.table.held()] + given_up
 
@@ -381,7 +381,7 @@ class Session:
         self._reports.welcomed(welcome)
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
-            self._start_anew()
+            self._discard_incarnation()
         self._incarnation = welcome.incarnation
         kept = {_key(item.lease): item for item in welcome.kept}
         for key, item in kept.items():
@@ -392,7 +392,7 @@ class Session:
         self._worker.listed(self._shard, welcome.shards)
         self._start_confirmed()
 
-    def _start_anew(self) -> None:
+    def _discard_incarnation(self) -> None:
         """Discards all leases and reports, because the cluster was restored or recreated.
 
         The new incarnation may have granted the same tokens to other workers, so old ones must
@@ -459,12 +459,12 @@ class Session:
         now = self._clock()
         self._assign_seq, before = frame.seq, len(self._unconfirmed)
         for item in frame.items:
-            self._hold(Terms(item), [item.lease.run], [item.payload], now)
+            self._hold(Assignment(item), [item.lease.run], [item.payload], now)
         for group in frame.groups:
             # Slice the repeated fields, because iterating over one costs a call per item.
             runs = group.runs[: len(group.job_uids)]
             payloads = group.payloads[:] or [b""] * len(runs)
-            self._hold(Terms(group.common, group), runs, payloads, now)
+            self._hold(Assignment(group.common, group), runs, payloads, now)
         if self._worker.sharing is not None:
             leases = [each[0] for each in self._unconfirmed[before:]]
             for lease in leases:
@@ -484,11 +484,11 @@ class Session:
         self._start_confirmed()
 
     def _hold(
-        self, terms: Terms, runs: Sequence[str], payloads: Sequence[bytes], now: float
+        self, assignment: Assignment, runs: Sequence[str], payloads: Sequence[bytes], now: float
     ) -> None:
         """Takes newly assigned runs, skipping repeats and runs that a column has no value for."""
-        token, timeouts = terms.token, terms.timeouts
-        count = min(len(runs), len(payloads), len(timeouts), len(terms.handlers))
+        token, timeouts = assignment.token, assignment.timeouts
+        count = min(len(runs), len(payloads), len(timeouts), len(assignment.handlers))
         indexes = {(runs[index], token): index for index in range(count)}
         for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
             for key in known & indexes.keys():
@@ -496,11 +496,11 @@ class Session:
         for older in self.table.older(indexes):  # superseded by the new token
             self._lose(older)
         leases = self.table.assign(
-            indexes, terms.attempt, duration=terms.duration, timeout=timeouts[0], now=now
+            indexes, assignment.attempt, duration=assignment.duration, timeout=timeouts[0], now=now
         )
         for lease, index in zip(leases, indexes.values(), strict=True):
             lease.timeout = timeouts[index]
-            self._unconfirmed.append((lease, terms, payloads[index], index))
+            self._unconfirmed.append((lease, assignment, payloads[index], index))
         self._heartbeats.assigned(leases)
 
     def _take_heartbeat_ack(self, ack: worker_pb2.HeartbeatAck) -> None:
@@ -583,9 +583,9 @@ class Session:
             self._wake.clear()
             now = self._clock()
             within = min(TICK, max(0.0, self._next_due() - now))
-            self._looks_at = now + within
+            self._writer_wake_time = now + within
             await self._woken(within)
-            self._looks_at = float("-inf")
+            self._writer_wake_time = float("-inf")
 
     def _next_frame(self) -> worker_pb2.SessionRequest | None:
         now = self._clock()
@@ -615,7 +615,7 @@ class Session:
         return min(self._heartbeats.due(), self._credit_due(), self._reports_due())
 
     def _reports_due(self) -> float:
-        is_busy = self._worker.pace.is_limiting and self.count_unbegun() > 0
+        is_busy = self._worker.start_window.is_limiting and self.count_unbegun() > 0
         return self._reports.due(is_busy=is_busy)
 
     # Checkpoints
@@ -666,14 +666,14 @@ class Session:
             return 0, self._assign_seq
         taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
         # An unacknowledged report takes no slot, but its lease must still fit in a Hello.
-        nameable = HELD_MAX - taken - len(self._unacknowledged)
+        hello_room = HELD_MAX - taken - len(self._unacknowledged)
         # Take fewer runs while reports pile up, since their leases also need heartbeats.
-        tellable = REPORTS_WAITING_MAX - len(self._reports.unsent)
+        report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
         if self._worker.sharing is not None:
-            return max(0, min(self.share.credit, nameable, tellable)), self._assign_seq
-        free = max(0, min(self._identity.slots - taken, nameable, tellable))
+            return max(0, min(self.share.credit, hello_room, report_room)), self._assign_seq
+        free = max(0, min(self._identity.slots - taken, hello_room, report_room))
         unbegun = self.count_unbegun() + len(self._waiting) + len(self._unconfirmed)
-        return self._worker.pace.free(free, unbegun), self._assign_seq
+        return self._worker.start_window.free(free, unbegun), self._assign_seq
 
     def count_unbegun(self) -> int:
         """Counts the started attempts whose handlers have not been called yet.
@@ -692,7 +692,7 @@ class Session:
                 break
             unbegun.popleft()
         if waits:
-            self._worker.pace.begun(waits, self._clock())
+            self._worker.start_window.begun(waits, self._clock())
         return len(unbegun)
 
     # Attempts
@@ -701,7 +701,7 @@ class Session:
         """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
         now = self._clock()
         if now - self._awake > STALL:
-            self._tell_of_stall(now)
+            self._log_stall(now)
             self._heartbeat_at_once()
         self._awake, self._awake_monotonic = now, time.monotonic()
 
@@ -709,7 +709,7 @@ class Session:
         self._heartbeats.hurry()
         self.wake_up()
 
-    def _tell_of_stall(self, now: float) -> None:
+    def _log_stall(self, now: float) -> None:
         """Logs how long the loop was blocked, and whether the machine was suspended."""
         slept = now - self._awake - (time.monotonic() - self._awake_monotonic)
         why = (
@@ -851,7 +851,7 @@ class Session:
             self._notice_stall()
             self._stop_overdue()
             self._stop_drained()
-            left = self.table.next_look - self._clock()
+            left = self.table.next_check - self._clock()
             await asyncio.sleep(min(TICK, max(0.001, left)))
 
     def _is_done(self) -> bool:
@@ -874,7 +874,7 @@ class Session:
 
         Each wake-up costs a loop iteration, and many runs start and end between two frames.
         """
-        if self._drain_reason is not None or self._next_due() < self._looks_at:
+        if self._drain_reason is not None or self._next_due() < self._writer_wake_time:
             self.wake_up()
 
     def wake_up(self) -> None:

@@ -19,7 +19,7 @@ from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._connection import HOME, TICK
-from tocsin.worker._flow_control import Pace
+from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import Ended
@@ -38,7 +38,7 @@ class ShardSessions:
 
     Attributes:
         sharing: None until the cluster is known to have shards.
-        pace: shared, because the runs of all shards wait for the same handlers.
+        start_window: shared, because the runs of all shards wait for the same handlers.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class ShardSessions:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.sharing: Sharing | None = None
-        self.pace = Pace(identity.slots)
+        self.start_window = StartWindow(identity.slots)
         self._new_pool = new_pool
         self._pool = pool = new_pool()
         self.home = Session(self, HOME, pool, identity, start, clock=clock, lifetime=lifetime)
@@ -180,8 +180,8 @@ class ShardSessions:
         before = [session.share.credit for session in sessions]
         taken = sum(session.taken_slots(now) for session in sessions)
         unbegun = taken - self.running_count() + sum(each.count_unbegun() for each in sessions)
-        free = self.pace.free(self._identity.slots - taken, unbegun)
-        self.sharing.balance(free, now, self.pace.portion())
+        free = self.start_window.free(self._identity.slots - taken, unbegun)
+        self.sharing.balance(free, now, self.start_window.portion())
         for session, credit in zip(sessions, before, strict=True):
             if session.share.credit != credit:
                 session.credit_changed()
@@ -284,7 +284,7 @@ class ShardSessions:
             # Use a new pool. A reply on the home session's connection would make that connection
             # look healthy, and the failing session would never replace it.
             pool = self._new_pool()
-            pool.tells = False
+            pool.logs_leader = False
             try:
                 shards = await _active_shards(pool)
             finally:

@@ -39,12 +39,12 @@ from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
     HANDLER_MISSING,
     Attempt,
+    Environment,
     Handler,
-    Host,
     Retry,
-    Setting,
+    WorkerServices,
 )
-from tocsin.worker._executor import Handover, Runner
+from tocsin.worker._executor import LoopQueue, Runner
 from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
@@ -150,10 +150,10 @@ class Worker(Application):
         self._handlers: dict[str, Handler] = {}
         self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._begun: Handover[list[Attempt]] | None = None  # passes attempts to the async loop
-        self._host: Host | None = None
+        self._begun: LoopQueue[list[Attempt]] | None = None  # passes attempts to the async loop
+        self._services: WorkerServices | None = None
         self._clock = boottime
-        self._setting = Setting()
+        self._environment = Environment()
 
     # Handlers
 
@@ -338,7 +338,7 @@ class Worker(Application):
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
         _logging.print_by_default()
-        with _seldom_collecting():
+        with _raised_gc_threshold():
             asyncio.run(self._run())
 
     async def serve(self, stop: asyncio.Event | None = None) -> None:
@@ -347,7 +347,7 @@ class Worker(Application):
         Cancelling the call stops running attempts immediately.
 
         Args:
-            stop: Setting this event drains the worker.
+            stop: Environment this event drains the worker.
 
         Raises:
             ApiError: The cluster rejected the worker.
@@ -393,7 +393,7 @@ class Worker(Application):
         self,
         pool: Callable[[], Pool],
         *,
-        setting: Setting | None = None,
+        environment: Environment | None = None,
         logs: Uploader | None = None,
     ) -> ShardSessions:
         """Creates the sessions for the caller to run. Async handlers run on the calling loop."""
@@ -415,18 +415,18 @@ class Worker(Application):
         is_limited = self.max_runs is not None or self.max_memory is not None
         lifetime = Lifetime(self.max_runs, self.max_memory) if is_limited else None
         self._loop = asyncio.get_running_loop()
-        self._setting = setting or Setting(clock=self._clock)
-        clock = self._setting.clock
+        self._environment = environment or Environment(clock=self._clock)
+        clock = self._environment.clock
         identity = self._identity()
         session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
         # Passing lists is cheaper per run than passing each report separately.
-        ends: Handover[list[Ended]] = Handover(
+        ends: LoopQueue[list[Ended]] = LoopQueue(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
-        self._host = Host(
+        self._services = WorkerServices(
             self.worker_id,
-            self._setting,
+            self._environment,
             session.save,
             ends,
             logs,
@@ -435,8 +435,8 @@ class Worker(Application):
             self.capture_logging,
         )
         self._threads = ThreadRunner(ends.send, new_context)
-        runner = Runner(self._host.tell, new_context)
-        self._begun = Handover(
+        runner = Runner(self._services.flush, new_context)
+        self._begun = LoopQueue(
             self._loop.call_soon_threadsafe, lambda some: runner.add(itertools.chain(*some))
         )
         return session
@@ -503,16 +503,16 @@ class Worker(Application):
 
     def _start(self, assigned: Sequence[Assigned]) -> list[Attempt]:
         """Starts attempts, on the session's loop. Each produces exactly one report."""
-        assert self._host is not None, "only a session starts attempts"
+        assert self._services is not None, "only a session starts attempts"
         assert self._begun is not None, "only a session starts attempts"
-        host = self._host
+        services = self._services
         attempts: list[Attempt] = []
         calls: list[Attempt] = []  # attempts of async handlers
         blocking: list[Attempt] = []
         for each in assigned:
             name = each[1].handlers[each[3]]
             handler = self._handlers.get(name)
-            attempt = Attempt(each, handler, host)
+            attempt = Attempt(each, handler, services)
             attempts.append(attempt)
             if handler is not None and handler.is_async:
                 calls.append(attempt)
@@ -538,7 +538,7 @@ def _check_encodable(name: str, text: str) -> None:
 
 
 @contextlib.contextmanager
-def _seldom_collecting() -> Iterator[None]:
+def _raised_gc_threshold() -> Iterator[None]:
     """Raises the garbage collector's threshold, unless the program has changed it.
 
     Each run's objects live until its report is acknowledged. At the default threshold, the

@@ -144,7 +144,7 @@ class _SharedPool(Pool):
 
     def __init__(self, settings: Settings, slots: Turns) -> None:
         super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id), queued=False)
-        self.tells = False
+        self.logs_leader = False
         self._slots = slots
         self._read_ca = settings.ca
         self._ca = settings.ca() if settings.ca else None

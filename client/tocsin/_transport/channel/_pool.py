@@ -125,8 +125,8 @@ class Pool:
         self._in_use = self.credentials.current() if self.credentials else None
         self._uses_file_endpoints = self._in_use is not None and self._in_use.endpoints == nodes
         self.leader: str | None = None
-        self.tells = True  # whether leader changes are logged at INFO
-        self._told: str | None = None
+        self.logs_leader = True  # whether leader changes are logged at INFO
+        self._logged_leader: str | None = None
         self._uniform = uniform
         self._dial_address = dial
         # First send time by request ID, in UTC ms. OrderedDict evicts its oldest faster than dict.
@@ -524,10 +524,10 @@ class Pool:
         self._informant = informant or known
         if known != self.leader:
             self._hint_time = time.monotonic()
-            if known != self._told:
-                level = logging.INFO if self.tells else logging.DEBUG
+            if known != self._logged_leader:
+                level = logging.INFO if self.logs_leader else logging.DEBUG
                 log.log(level, "leader is %s at %s", known, self.nodes[known])
-            self.leader = self._told = known
+            self.leader = self._logged_leader = known
         return known
 
     def forget(self, node: str) -> None:
@@ -565,7 +565,7 @@ class Pool:
                 wall_ms=self._wall_ms,
             )
             pool._root, pool._shard, pool._pins = self, shard, pins
-            pool._sent, pool._uses_file_endpoints, pool.tells = self._sent, False, False
+            pool._sent, pool._uses_file_endpoints, pool.logs_leader = self._sent, False, False
             pool._follow_directory()
         return pool
 

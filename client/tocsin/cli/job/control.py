@@ -9,7 +9,7 @@ import click
 
 from tocsin._display import escape
 from tocsin._specs.job_stranded import moved_line
-from tocsin._specs.payload import check_own
+from tocsin._specs.payload import check_override
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin._tracing import propagation
 from tocsin.cli import _complete, _output
@@ -193,7 +193,7 @@ def trigger(
             job = client.get_job(name)
             arguments = _run_input.arguments(job.payload if payload is None else payload, args)
             if payload is not None:
-                check_own(job, payload)
+                check_override(job, payload)
                 if keys := _run_input.dropped(job, payload):
                     _output.note(
                         f"warning: --payload drops the job's {escape(', '.join(keys))}; "

@@ -352,7 +352,7 @@ def _validated(
     return validate_all(client, documents, Progress("validated", len(documents)).advance, names)
 
 
-def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
+def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
     """The cluster's errors for the readable documents, so that all errors are shown at once.
 
     Empty if the cluster is unreachable; the local errors are reported anyway.
@@ -459,7 +459,7 @@ def read_jobs(settings: Settings, files: Sequence[str], *, has_folder: bool = Tr
             read = with_full_names(client, read)
     if read.faults:
         # Validating many jobs would delay errors that are already known.
-        more = _faults_told(settings, read) if 0 < len(read.good) <= CHUNK else []
+        more = _cluster_faults(settings, read) if 0 < len(read.good) <= CHUNK else []
         raise BadInput(BadDocuments([*read.faults, *more]).format_message())
     return read
 
