@@ -32,7 +32,7 @@ from grpc_status import rpc_status
 
 from tests.api import hostile
 from tests.api.hostile import Maker, Sent
-from tests.support.api import DEADLINE_S, Cluster, config, refusal, running, until
+from tests.support.api import DEADLINE_S, ServerCluster, config, refusal, running, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, fence_pb2, job_pb2, queue_pb2, worker_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.service import status
@@ -82,7 +82,7 @@ class Watched(logging.Handler):
 
 
 @contextlib.contextmanager
-def watched(cluster: Cluster) -> Iterator[Watched]:
+def watched(cluster: ServerCluster) -> Iterator[Watched]:
     found = Watched()
     replica: Any = cluster.servers["n1"].group.replica
     execute_many = replica.execute_many
@@ -104,7 +104,7 @@ def watched(cluster: Cluster) -> Iterator[Watched]:
 class Trial:
     """One node that is asked, and what was wrong with its answers."""
 
-    def __init__(self, cluster: Cluster, seen: Watched, maker: Maker) -> None:
+    def __init__(self, cluster: ServerCluster, seen: Watched, maker: Maker) -> None:
         self.cluster = cluster
         self.seen = seen
         self.maker = maker

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.api import (
     DEADLINE_S,
-    Cluster,
+    ServerCluster,
     Stubs,
     config,
     create,
@@ -41,7 +41,7 @@ from tocsin_node.service.routing import Router
 # -- three nodes -----------------------------------------------------------------------------------
 
 
-async def test_any_node_answers(three: Cluster) -> None:
+async def test_any_node_answers(three: ServerCluster) -> None:
     leader = await three.leader()
     leader_address = three.config.node(leader).api_address
     for node_id, stubs in three.stubs.items():
@@ -60,7 +60,7 @@ async def test_any_node_answers(three: Cluster) -> None:
     assert not (await workers.ListWorkers(worker_pb2.ListWorkersRequest())).workers
 
 
-async def test_a_follower_passes_the_leaders_refusal_on_unchanged(three: Cluster) -> None:
+async def test_a_follower_passes_the_leaders_refusal_on_unchanged(three: ServerCluster) -> None:
     leader = three.stubs[await three.leader()]
     follower = three.stubs[(await three.followers())[0]]
     await create(leader)
@@ -76,7 +76,7 @@ async def test_a_follower_passes_the_leaders_refusal_on_unchanged(three: Cluster
         assert passed == direct
 
 
-async def test_a_call_is_forwarded_only_once(three: Cluster) -> None:
+async def test_a_call_is_forwarded_only_once(three: ServerCluster) -> None:
     leader = await three.leader()
     (follower, *_) = await three.followers()
     request = job_pb2.GetJobRequest(name="report")
@@ -87,7 +87,7 @@ async def test_a_call_is_forwarded_only_once(three: Cluster) -> None:
     assert refused.detail["leader_address"] == three.config.node(leader).api_address
 
 
-async def test_a_watch_is_served_by_a_follower(three: Cluster) -> None:
+async def test_a_watch_is_served_by_a_follower(three: ServerCluster) -> None:
     leader = three.stubs[await three.leader()]
     (follower, *_) = await three.followers()
     call = three.stubs[follower].runs.WatchRuns(run_pb2.WatchRunsRequest())
@@ -105,7 +105,7 @@ async def test_a_watch_is_served_by_a_follower(three: Cluster) -> None:
     call.cancel()
 
 
-async def test_a_new_leader_knows_every_acknowledged_job(three: Cluster) -> None:
+async def test_a_new_leader_knows_every_acknowledged_job(three: ServerCluster) -> None:
     old = await three.leader()
     for number in range(5):
         await create(three.stubs[old], f"j{number}")
@@ -117,7 +117,7 @@ async def test_a_new_leader_knows_every_acknowledged_job(three: Cluster) -> None
     assert [found.name for found in listed.jobs] == [f"default/j{n}" for n in range(5)]
 
 
-async def test_without_a_majority_only_stale_reads_are_answered(three: Cluster) -> None:
+async def test_without_a_majority_only_stale_reads_are_answered(three: ServerCluster) -> None:
     leader = await three.leader()
     await create(three.stubs[leader])
     (first, last) = await three.followers()
@@ -365,7 +365,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         await writer.drain()
 
 
-async def test_when_a_request_was_first_sent_reaches_the_leader(three: Cluster) -> None:
+async def test_when_a_request_was_first_sent_reaches_the_leader(three: ServerCluster) -> None:
     """Through a follower too: what may have been forgotten is refused instead of done again."""
     leader, (follower, _) = await three.leader(), await three.followers()
     await create(three.stubs[leader], "old")

@@ -18,7 +18,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from tests.support.api import (
     DEADLINE_S,
-    Cluster,
+    ServerCluster,
     Stubs,
     config,
     config_text,
@@ -46,7 +46,7 @@ async def health(channel: grpc.aio.Channel, service: str) -> int:
     return status
 
 
-async def test_only_the_leader_reports_that_it_leads(three: Cluster) -> None:
+async def test_only_the_leader_reports_that_it_leads(three: ServerCluster) -> None:
     leader = await three.leader()
     for node_id, stubs in three.stubs.items():
         assert await health(stubs.channel, "") == SERVING
@@ -261,7 +261,7 @@ async def test_a_fatal_error_ends_the_process_with_its_own_code(file: Path) -> N
     assert "error: node stopped: disk" in said
 
 
-async def test_every_member_says_how_much_of_the_log_it_understands(three: Cluster) -> None:
+async def test_every_member_says_how_much_of_the_log_it_understands(three: ServerCluster) -> None:
     for server in three.servers.values():
         heard = server.group.engine.peer_status
         await until(lambda heard=heard: [peer.schema for peer in heard()] == [SCHEMA, SCHEMA])

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.async_api import expect
 
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tests.support.web_cluster import with_web
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.config import load
@@ -21,9 +21,9 @@ def cluster(tmp_path):
     scratch.config.write_text(with_web(scratch.config.read_text()))
     scratch.credentials = secure_in_place(scratch.config)
     try:
-        Cluster(scratch).start()
+        ProcessCluster(scratch).start()
         scratch.start_worker("batch-1", slots=4)
-        yield Cluster(scratch)
+        yield ProcessCluster(scratch)
     finally:
         scratch.stop()
 

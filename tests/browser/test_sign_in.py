@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tests.support.web_cluster import with_web
 from tocsin_node.config import load
 from tocsin_node.security.provision import secure_in_place
@@ -41,8 +41,8 @@ def cluster(tmp_path):
         try:
             url = next(line.split()[-1] for line in provider.stdout if "listening at" in line)
             scratch.config.write_text(scratch.config.read_text() + ISSUERS.format(url))
-            Cluster(scratch).start()
-            yield Cluster(scratch)
+            ProcessCluster(scratch).start()
+            yield ProcessCluster(scratch)
         finally:
             provider.kill()
             scratch.stop()

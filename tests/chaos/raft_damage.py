@@ -19,7 +19,7 @@ from collections import Counter
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.support.raft import FAST, Cluster
+from tests.support.raft import FAST, EngineCluster
 from tocsin_node.raft.errors import NotLeader, OutcomeUnknown, StartRefused
 from tocsin_node.raft.storage.records import _MARK_BYTES, _MARK_OFFSET
 from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
@@ -46,7 +46,7 @@ async def damage_many(folder: Path, *, times: int, seed: int) -> Counter[str]:
     for number in range(times):
         if number % TRIALS_PER_HISTORY == 0:
             history = await _write_history(folder / f"history{number}", rng)
-        group = Cluster(folder / "trial", 3, OPTIONS)
+        group = EngineCluster(folder / "trial", 3, OPTIONS)
         shutil.copytree(history.folder, group.folder)
         data = group.folder / "n2"
         power_failed = rng.random() < 0.5
@@ -75,7 +75,7 @@ async def damage_many(folder: Path, *, times: int, seed: int) -> Counter[str]:
 
 
 async def _write_history(folder: Path, rng: random.Random) -> History:
-    group = Cluster(folder / "live", 3, OPTIONS)
+    group = EngineCluster(folder / "live", 3, OPTIONS)
     acknowledged: dict[str, str] = {}
     marks = []
 
@@ -112,7 +112,7 @@ def _is_idle(member, values: dict[str, str]) -> bool:
     return member.values == values and not (snapshots._busy or snapshots._aside_count)
 
 
-async def _propose(group: Cluster, key: str, value: str):
+async def _propose(group: EngineCluster, key: str, value: str):
     """Writes through whichever node leads, and returns that member."""
     while True:
         leader = await group.leader()
@@ -144,7 +144,7 @@ def _damage(file: Path, kind: str, rng: random.Random) -> int:
     return at
 
 
-async def _restart(group: Cluster, file: Path, acknowledged: dict[str, str]) -> str:
+async def _restart(group: EngineCluster, file: Path, acknowledged: dict[str, str]) -> str:
     expected = acknowledged | {"after": "restart"}
     try:
         await group.start("n3", "n2")

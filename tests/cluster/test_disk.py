@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import ProcessCluster
 from tocsin import ApiError, Job
 from tocsin_node.verify.scratch import Scratch
 
@@ -59,7 +59,7 @@ async def test_a_job_survives_the_truncation_of_one_of_its_two_copies(three, to_
 async def test_writes_stop_below_the_configured_free_space(tmp_path):
     if shutil.disk_usage(tmp_path).free >= 2**40:
         pytest.skip("this disk has more free space than raft.disk_min_free can ask for")
-    cluster = Cluster(Scratch(tmp_path, ["n1"], "raft: {disk_min_free: 1024GiB}\n"))
+    cluster = ProcessCluster(Scratch(tmp_path, ["n1"], "raft: {disk_min_free: 1024GiB}\n"))
     try:
         cluster.start()
         async with cluster.client() as client:

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from tests.support.cluster import PATIENCE_S, Cluster, running
+from tests.support.cluster import PATIENCE_S, ProcessCluster, running
 from tocsin import Client, Job, Unavailable
 from tocsin.cli import cli
 from tocsin.cli.doctor import _checks
@@ -144,7 +144,7 @@ async def test_replicas_with_different_states_are_found(tmp_path):
     try:
         for node in scratch.node_ids:
             scratch.start_node(node)
-        await Cluster(scratch).until("doctor reports n3", reported)
+        await ProcessCluster(scratch).until("doctor reports n3", reported)
     finally:
         scratch.stop()
 

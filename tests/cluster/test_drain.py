@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import AsyncClient, Job, RunState
 
 
 class Started:
     """Worker processes that are killed in the end, if they have not ended."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
         self.processes: list[subprocess.Popen[bytes]] = []
 
@@ -35,7 +35,7 @@ class Started:
 
 
 @pytest.fixture
-def workers(three: Cluster) -> Iterator[Started]:
+def workers(three: ProcessCluster) -> Iterator[Started]:
     started = Started(three)
     yield started
     for process in started.processes:
@@ -45,7 +45,7 @@ def workers(three: Cluster) -> Iterator[Started]:
 
 
 async def test_a_drained_worker_finishes_over_a_killed_leader_and_exits_0(
-    three: Cluster, workers: Started, tmp_path: Path
+    three: ProcessCluster, workers: Started, tmp_path: Path
 ) -> None:
     go, begun = tmp_path / "go", tmp_path / "begun"
     command = f"touch {begun}; until test -e {go}; do sleep 0.05; done; echo done"
@@ -90,7 +90,7 @@ async def _one(client: AsyncClient) -> bool:
 
 
 async def test_the_command_line_drains_and_waits(
-    three: Cluster, workers: Started, tmp_path: Path
+    three: ProcessCluster, workers: Started, tmp_path: Path
 ) -> None:
     begun = tmp_path / "begun"
     async with three.client() as client:

@@ -8,7 +8,7 @@ from datetime import datetime
 import pytest
 
 from tests.cluster.test_membership import address
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import AsyncClient, Job
 from tocsin_node.clock import HostClock
 from tocsin_node.config import ConfigError, load
@@ -44,7 +44,7 @@ async def test_the_founders_cannot_found_again_without_the_flag(prod):
         for node in NODES:
             scratch.start_node(node)
         await create_job()
-        await Cluster(scratch).until("all founders are ready", all_ready)
+        await ProcessCluster(scratch).until("all founders are ready", all_ready)
         for node in NODES:
             scratch.kill(node)
             shutil.rmtree(prod / node / "data")

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import ApiError, AsyncClient, Job
 from tocsin_node.config import load
 from tocsin_node.raft.errors import StartRefused
@@ -38,7 +38,7 @@ def scratch(prod):
 
 
 async def test_a_node_grows_into_a_cluster_loses_its_disk_and_leaves(prod, scratch):
-    cluster, only_n1 = Cluster(scratch), shutil.copy(prod / "admin.cred", prod.parent)
+    cluster, only_n1 = ProcessCluster(scratch), shutil.copy(prod / "admin.cred", prod.parent)
     scratch.start_node("n1", "--new-cluster")
     async with (
         AsyncClient(credentials=prod / "admin.cred", timeout=PATIENCE_S) as admin,
@@ -152,7 +152,7 @@ async def test_a_cluster_restored_from_an_added_members_folder_grows_again(prod,
             provision.issue(prod, node, days=30)
             await admin.add_member(node_id, node.advertised)
             scratch.start_node(node_id, "--join")
-            await Cluster(scratch).until(f"{node_id} votes", all_vote)
+            await ProcessCluster(scratch).until(f"{node_id} votes", all_vote)
             await admin.transfer_leadership(node_id)
             await admin.create_job(Job(name=node_id, handler="h"))
             assert [member.id for member in await admin.list_members()] == ["n1", node_id]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tests.support.http_site import Site, reply
 from tocsin import Job, Notify, RetryPolicy, RunState
 from tocsin.webhooks import verify
@@ -28,7 +28,7 @@ OPS = "ops"  # its name
 class Programs:
     """Programs that are killed in the end."""
 
-    def __init__(self, folder: Path, cluster: Cluster) -> None:
+    def __init__(self, folder: Path, cluster: ProcessCluster) -> None:
         self.folder = folder
         self.environment = {
             **{name: value for name, value in os.environ.items() if "TOCSIN" not in name},
@@ -58,7 +58,7 @@ class Programs:
 
 
 @pytest.fixture
-def programs(tmp_path: Path, three: Cluster) -> Iterator[Programs]:
+def programs(tmp_path: Path, three: ProcessCluster) -> Iterator[Programs]:
     folder = tmp_path / "reader"
     folder.mkdir()
     found = Programs(folder, three)
@@ -74,7 +74,7 @@ def site() -> Iterator[Site]:
 
 
 async def test_each_event_arrives_over_the_death_of_the_leader_and_of_a_sender(
-    three: Cluster, programs: Programs, site: Site
+    three: ProcessCluster, programs: Programs, site: Site
 ) -> None:
     """The receiver fails at first, then keeps one request until its sender is dead."""
     lock, arrived = threading.Lock(), threading.Event()

@@ -8,14 +8,14 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin._transport.cluster_file import endpoints
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "api.md"
 
 
 async def test_the_client_of_the_page_is_at_the_leader_before_and_after_a_kill(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     shipped = "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302"

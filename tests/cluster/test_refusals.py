@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tocsin_node.verify.scratch import Scratch
 
 
@@ -59,7 +59,7 @@ def test_a_port_in_use(scratch: Scratch, which: str) -> None:
         assert str(port) in one_line(start(scratch.config, "n1"))
 
 
-async def test_a_second_node_on_the_same_folder(three: Cluster) -> None:
+async def test_a_second_node_on_the_same_folder(three: ProcessCluster) -> None:
     async with three.client() as client:
         await three.leader(client)
     other = Scratch(three.scratch.folder / "other", ["n1", "n2", "n3"], SETTINGS)
@@ -67,7 +67,7 @@ async def test_a_second_node_on_the_same_folder(three: Cluster) -> None:
     assert "n1" in one_line(start(other.config, "n1", "--data-dir", str(folder)))
 
 
-def test_bad_input_is_refused_and_changes_nothing(three: Cluster) -> None:
+def test_bad_input_is_refused_and_changes_nothing(three: ProcessCluster) -> None:
     cases = {
         ("--cron", "99 * * * *"): "minute",
         ("--cron", "* * * * *", "--tz", "Mars/Olympus"): "Mars/Olympus",

@@ -6,7 +6,7 @@ import asyncio
 import json
 import shutil
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import ApiError, AsyncClient, AttemptOutcome, Job, Run, RunState
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -16,7 +16,7 @@ def token(run: Run) -> int:
     return run.attempts[-1].fencing_token
 
 
-async def held(cluster: Cluster, client: AsyncClient, name: str, above: int = 0) -> Run:
+async def held(cluster: ProcessCluster, client: AsyncClient, name: str, above: int = 0) -> Run:
     """The run, once a worker holds it under a token above another one."""
     found: list[Run] = []
 
@@ -31,7 +31,7 @@ async def held(cluster: Cluster, client: AsyncClient, name: str, above: int = 0)
 
 
 async def test_a_restored_cluster_hands_out_only_tokens_above_all_that_were_given_out(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     folder, backup = three.scratch.folder, str(three.scratch.folder / "b")
     three.scratch.start_worker("w1", slots=4)
@@ -77,7 +77,7 @@ async def test_a_restored_cluster_hands_out_only_tokens_above_all_that_were_give
 
 
 async def test_a_node_that_lost_its_disk_is_refused_and_told_how_to_come_back(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     async with three.client() as client:
         leader = await three.leader(client)

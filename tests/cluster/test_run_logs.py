@@ -9,7 +9,7 @@ from pathlib import Path
 
 import httpcore
 
-from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
 from tests.support.web_cluster import with_web
 from tocsin import Job
 from tocsin_node.config import parse
@@ -43,7 +43,7 @@ async def test_50_mb_arrive_exactly_in_bounded_memory_and_survive_a_node(tmp_pat
     scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SETTINGS.replace("3s", "30s"))
     scratch.config.write_text(with_web(scratch.config.read_text()))
     config = parse(scratch.config.read_text(), path=scratch.config, env={})
-    cluster, urls = Cluster(scratch), config.web_urls()
+    cluster, urls = ProcessCluster(scratch), config.web_urls()
 
     async def web_is_up():
         try:

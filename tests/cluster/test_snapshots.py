@@ -8,7 +8,7 @@ import socket
 import stat
 from pathlib import Path
 
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tocsin import ApiError, Job
 from tocsin_node.verify.scratch import Scratch
 
@@ -21,7 +21,7 @@ async def test_a_node_that_was_away_gets_the_state_and_all_survive_a_restart(
     tmp_path: Path,
 ) -> None:
     scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SMALL_LOG)
-    cluster = Cluster(scratch)
+    cluster = ProcessCluster(scratch)
     try:
         cluster.start()
         async with cluster.client() as client:
@@ -63,7 +63,9 @@ async def test_a_node_that_was_away_gets_the_state_and_all_survive_a_restart(
         scratch.stop()
 
 
-async def test_nodes_speak_tls_alone_and_keep_their_keys_to_themselves(three: Cluster) -> None:
+async def test_nodes_speak_tls_alone_and_keep_their_keys_to_themselves(
+    three: ProcessCluster,
+) -> None:
     async with three.client() as client:
         leader = await three.leader(client)
     certs = three.scratch.folder / "data" / "certs"

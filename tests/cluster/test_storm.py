@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import ProcessCluster
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 
 CLIENTS, KILLS = 200, 5
@@ -22,7 +22,7 @@ def rng() -> random.Random:
 
 
 async def test_two_hundred_clients_through_five_killed_leaders_make_one_run_for_each_id(
-    three: Cluster, rng: random.Random
+    three: ProcessCluster, rng: random.Random
 ) -> None:
     config = str(three.scratch.config)
     clients = [AsyncClient(config, timeout=TIMEOUT_S) for _ in range(CLIENTS)]

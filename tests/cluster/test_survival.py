@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import ProcessCluster
 from tocsin import AsyncClient, Every, Job, OverlapPolicy, RunState
 from tocsin.workers.shell_payload import ShellPayload
 
 
-def job(cluster: Cluster, name: str, first: datetime) -> Job:
+def job(cluster: ProcessCluster, name: str, first: datetime) -> Job:
     payload = ShellPayload(command="true", shell=str(cluster.scratch.recorder))
     return Job(
         name=name,
@@ -30,7 +30,9 @@ async def succeeded(client: AsyncClient, name: str) -> list[datetime]:
     return sorted(done)
 
 
-async def check_no_gap(cluster: Cluster, client: AsyncClient, name: str, first: datetime) -> None:
+async def check_no_gap(
+    cluster: ProcessCluster, client: AsyncClient, name: str, first: datetime
+) -> None:
     """Pauses the job; every second from its first to the pause then has a run that succeeded."""
     paused = await client.pause_job(name)
     assert paused.mark_time is not None
@@ -45,7 +47,7 @@ async def check_no_gap(cluster: Cluster, client: AsyncClient, name: str, first: 
 
 
 @pytest.mark.quick
-async def test_no_second_is_lost_when_the_leader_is_killed(three: Cluster) -> None:
+async def test_no_second_is_lost_when_the_leader_is_killed(three: ProcessCluster) -> None:
     async with three.client() as client:
         leader = await three.leader(client)
         three.scratch.start_worker("w1", slots=4)
@@ -63,7 +65,7 @@ async def test_no_second_is_lost_when_the_leader_is_killed(three: Cluster) -> No
         await check_no_gap(three, client, "default/tick", first)
 
 
-async def test_five_nodes_go_on_without_two(five: Cluster) -> None:
+async def test_five_nodes_go_on_without_two(five: ProcessCluster) -> None:
     async with five.client() as client:
         leader = await five.leader(client)
         five.scratch.start_worker("w1", slots=4)
@@ -81,7 +83,7 @@ async def test_five_nodes_go_on_without_two(five: Cluster) -> None:
         await check_no_gap(five, client, "default/tick", first)
 
 
-async def test_what_was_acknowledged_survives_the_death_of_all_nodes(three: Cluster) -> None:
+async def test_what_was_acknowledged_survives_the_death_of_all_nodes(three: ProcessCluster) -> None:
     async with three.client() as client:
         await three.leader(client)
         names = [f"default/job-{number}" for number in range(20)]
@@ -98,7 +100,7 @@ async def test_what_was_acknowledged_survives_the_death_of_all_nodes(three: Clus
         assert again.create_time == run.create_time
 
 
-async def test_any_node_answers_and_a_dead_majority_is_reported(three: Cluster) -> None:
+async def test_any_node_answers_and_a_dead_majority_is_reported(three: ProcessCluster) -> None:
     async with three.client() as client:
         leader = await three.leader(client)
         assert three.tocsin("job", "create", "hello", "--command", "true").returncode == 0

@@ -5,7 +5,7 @@ import asyncio
 import yaml
 
 from tests.docs.reader import run
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import AsyncClient, Job
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security import provision
@@ -20,7 +20,7 @@ async def test_an_added_node_moves_and_founds_the_restored_cluster(tmp_path, mon
     scratch.config_of = lambda node: prod / node / "cluster.yaml"
     request.addfinalizer(scratch.stop)
     monkeypatch.chdir(prod)
-    cluster, file = Cluster(scratch), prod / "n2/cluster.yaml"
+    cluster, file = ProcessCluster(scratch), prod / "n2/cluster.yaml"
     node = provision.new_node("n2", second)
     provision.issue(prod, node, days=30)
     scratch.start_node("n1", "--new-cluster")

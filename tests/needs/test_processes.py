@@ -7,7 +7,7 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 from tests.cluster.test_survival import check_no_gap, job, succeeded
-from tests.support.cluster import Cluster, three
+from tests.support.cluster import ProcessCluster, three
 
 __all__ = ["three"]
 
@@ -15,7 +15,7 @@ TICK = "default/tick"
 
 
 async def test_a_leader_that_wakes_up_gives_out_nothing_and_follows_by_itself(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     async with three.client() as client:
         frozen = await three.leader(client)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.test_survival import check_no_gap, job, succeeded
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tocsin import AsyncClient, At, FailedPrecondition, Job
 from tocsin_node.verify.preload import FaultControl, build
 from tocsin_node.verify.scratch import Scratch
@@ -18,7 +18,7 @@ SIX_HOURS_S = 6 * 3600
 NODES = ("n1", "n2", "n3")
 
 
-class Bent(Cluster):
+class Bent(ProcessCluster):
     """A cluster each of whose nodes has a wall clock that a test can set."""
 
     def __init__(self, scratch: Scratch) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.core.test_machine import FIRST, SECOND
 from tests.properties.test_histories import play
-from tests.support.cluster import Cluster
+from tests.support.cluster import ProcessCluster
 from tests.support.leader import Node, virtual
 from tests.support.machine import NAME, T0, Machine
 from tocsin import Every, Job, RetryPolicy, RunState
@@ -43,7 +43,7 @@ pytestmark = pytest.mark.quick  # except the tests that start processes
 
 
 @pytest.mark.slow
-async def test_an_acknowledged_job_survives_the_death_of_all_nodes(three: Cluster) -> None:
+async def test_an_acknowledged_job_survives_the_death_of_all_nodes(three: ProcessCluster) -> None:
     async with three.client() as client:
         created = await client.create_job(Job(name="kept", handler="nobody"))
         for node_id in three.scratch.node_ids:
@@ -54,7 +54,7 @@ async def test_an_acknowledged_job_survives_the_death_of_all_nodes(three: Cluste
 
 @pytest.mark.slow
 async def test_an_occurrence_that_comes_due_while_nobody_leads_is_run_by_the_next_leader(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     async with three.client() as client:
         three.scratch.start_worker("w1", slots=2)
@@ -401,7 +401,9 @@ worker.run()
 
 
 @pytest.mark.slow
-async def test_a_handler_starts_at_most_max_attempts_times(three: Cluster, tmp_path: Path) -> None:
+async def test_a_handler_starts_at_most_max_attempts_times(
+    three: ProcessCluster, tmp_path: Path
+) -> None:
     calls = tmp_path / "calls"
     async with three.client() as client:
         cluster = three.scratch.config, three.scratch.credentials or ""
@@ -420,7 +422,7 @@ async def test_a_handler_starts_at_most_max_attempts_times(three: Cluster, tmp_p
 
 @pytest.mark.slow
 async def test_a_lease_whose_worker_is_silent_ends_and_the_run_goes_to_another_worker(
-    three: Cluster,
+    three: ProcessCluster,
 ) -> None:
     async with three.client() as client:
         three.scratch.start_worker("w1", slots=1)

@@ -33,7 +33,7 @@ JOB = "default/report"
 _numbers = count(1)
 
 
-class Cluster:
+class ZonedMachine:
     """A state machine with one job, and a zone whose offset a release tells in hours."""
 
     def __init__(self, cron: str, *, offset_h: int, now: str) -> None:
@@ -109,7 +109,7 @@ def _text(time_ms: int) -> str:
 
 
 def test_an_update_of_tzdata_moves_nothing_before_it_is_applied() -> None:
-    cluster = Cluster("0 9 * * *", offset_h=-7, now="01 12:00")
+    cluster = ZonedMachine("0 9 * * *", offset_h=-7, now="01 12:00")
     assert cluster.next == "01 16:00:00"
     cluster.lead("b")  # a node with the update, and what is installed here knows Berlin otherwise
     cluster.keep("b", -6)
@@ -125,7 +125,7 @@ def test_an_update_of_tzdata_moves_nothing_before_it_is_applied() -> None:
 
 def test_after_an_update_of_tzdata_each_local_time_has_one_outcome() -> None:
     # The clock goes back by an hour: nine o'clock was decided, and comes again.
-    cluster = Cluster("0 9,12 * * *", offset_h=2, now="01 06:00")
+    cluster = ZonedMachine("0 9,12 * * *", offset_h=2, now="01 06:00")
     cluster.now("01 07:00")
     cluster.fire()
     cluster.begin("b", 1)
@@ -147,7 +147,7 @@ def test_after_an_update_of_tzdata_each_local_time_has_one_outcome() -> None:
 
 
 def test_an_audit_holds_what_was_decided_before_an_update_of_tzdata_to_the_rules_of_then() -> None:
-    cluster = Cluster("0 9 * * *", offset_h=2, now="01 01:00")
+    cluster = ZonedMachine("0 9 * * *", offset_h=2, now="01 01:00")
     for day in ("01", "02", "03"):
         cluster.now(f"{day} 07:30")
         cluster.fire()

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from tests.support.raft import FAST, Cluster, until
+from tests.support.raft import FAST, EngineCluster, until
 from tocsin_node.raft import _dialer, transport
 from tocsin_node.raft._dialer import Dialer, Unreachable
 from tocsin_node.security import certs
@@ -26,7 +26,7 @@ def dns(monkeypatch):
     return records
 
 
-class NamedCluster(Cluster):
+class NamedCluster(EngineCluster):
     def __init__(self, folder):
         super().__init__(folder, 3, FAST)
         self.ports = {node: address.rpartition(":")[2] for node, address in self.peers.items()}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tests.support.released import V0_1, python
 from tocsin_node import config
 from tocsin_node.runtime.ports import free_ports
@@ -24,7 +24,7 @@ def single_node(folder):
     text = (V0_1.data / "cluster.yaml").read_text().replace("  certs: certificates\n", "")
     scratch.config.write_text(re.sub(r":7\d01", lambda _: f":{ports.pop()}", text))
     try:
-        yield Cluster(scratch)
+        yield ProcessCluster(scratch)
     finally:
         scratch.stop()
 

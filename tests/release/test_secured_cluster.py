@@ -11,7 +11,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tests.support.released import RELEASES, extract
 from tocsin import AsyncClient, NotAllowed
 from tocsin_node.runtime.ports import free_ports
@@ -50,7 +50,7 @@ class Unpacked(Scratch):
 def cluster(tmp_path, release):
     scratch = Unpacked(tmp_path, release)
     try:
-        yield Cluster(scratch)
+        yield ProcessCluster(scratch)
     finally:
         scratch.stop()
 

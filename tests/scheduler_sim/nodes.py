@@ -32,7 +32,7 @@ class Node:
         self.server.register(self.port)
 
 
-class Cluster:
+class SchedulerSimCluster:
     def __init__(self, sim):
         self._sim = sim
         self.addresses = dict(sim.config.api_addresses())

@@ -13,7 +13,7 @@ from tests.scheduler_sim.checks import CHECKS, SELF_CHECK_PAUSE
 from tests.scheduler_sim.faults import FAULTS
 from tests.scheduler_sim.history import History
 from tests.scheduler_sim.network import Endpoint
-from tests.scheduler_sim.nodes import Cluster
+from tests.scheduler_sim.nodes import SchedulerSimCluster
 from tests.scheduler_sim.process import Host, Loop, isolated
 from tests.sim.loop import World
 from tocsin.client import AsyncClient
@@ -151,7 +151,7 @@ class Simulation:
         return self
 
     def start(self):
-        self.cluster = Cluster(self)
+        self.cluster = SchedulerSimCluster(self)
         self.endpoint = Endpoint(self, Loop(self))
         self.client = AsyncClient(self.endpoint.pool(), timeout=RECOVER_WITHIN)
         for queue in workers.QUEUES:

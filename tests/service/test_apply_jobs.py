@@ -11,7 +11,7 @@ import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
-from tests.support.api import DEADLINE_S, Cluster, Stubs, create, job, refusal, rid
+from tests.support.api import DEADLINE_S, ServerCluster, Stubs, create, job, refusal, rid
 from tocsin.v1 import job_pb2
 from tocsin_node.core.command import ApplyJobs, CreateJobs
 from tocsin_node.leader.zones import ZoneKeeper
@@ -121,7 +121,7 @@ async def test_a_call_of_which_a_part_was_refused_does_not_say_that_nothing_was_
 
 
 async def test_before_every_member_understands_it_the_new_form_is_not_used(
-    three: Cluster, monkeypatch: pytest.MonkeyPatch
+    three: ServerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = three.servers[await three.leader()]
     proposed: list[type] = []
@@ -241,13 +241,13 @@ async def test_a_repeat_in_the_other_form_is_the_same_request(one: Stubs) -> Non
     assert said((await one.jobs.ApplyJobs(again)).results) == ["created", "created"]
 
 
-async def test_a_follower_passes_a_batch_on(three: Cluster) -> None:
+async def test_a_follower_passes_a_batch_on(three: ServerCluster) -> None:
     follower = three.stubs[(await three.followers())[0]]
     assert said(await apply(follower, [job("a"), job("b")])) == ["created", "created"]
 
 
 async def test_a_batch_that_loses_its_leader_goes_to_the_next_one_whole(
-    three: Cluster, monkeypatch: pytest.MonkeyPatch
+    three: ServerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = await three.leader()
     know, left = ZoneKeeper.know, [three.servers[leader]]

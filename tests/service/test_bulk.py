@@ -11,7 +11,16 @@ from typing import Any
 import pytest
 
 from tests.service.test_limits import fail, trigger
-from tests.support.api import DEADLINE_S, Cluster, Stubs, config, create, refusal, rid, running
+from tests.support.api import (
+    DEADLINE_S,
+    ServerCluster,
+    Stubs,
+    config,
+    create,
+    refusal,
+    rid,
+    running,
+)
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import RunState
@@ -22,13 +31,13 @@ KEPT = "limits: {runs_per_job: 1000}"
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path) -> AsyncIterator[ServerCluster]:
     async with running(config(tmp_path, more=KEPT)) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def one(cluster: Cluster) -> Stubs:
+def one(cluster: ServerCluster) -> Stubs:
     return cluster.stubs["n1"]
 
 
@@ -37,7 +46,7 @@ async def several(stubs: Stubs, count: int, name: str = "report", **fields: Any)
     return list(await asyncio.gather(*[trigger(stubs, name) for _ in range(count)]))
 
 
-def states(cluster: Cluster, runs: list[str]) -> list[str]:
+def states(cluster: ServerCluster, runs: list[str]) -> list[str]:
     state = next(iter(cluster.servers.values())).group.replica.state
     return [str(state.runs[name].state) for name in runs]
 
@@ -60,7 +69,9 @@ async def to_the_end(call: Any, stubs: Stubs, **fields: Any) -> Any:
     return answer
 
 
-async def test_runs_are_retried_by_name_with_an_answer_each(cluster: Cluster, one: Stubs) -> None:
+async def test_runs_are_retried_by_name_with_an_answer_each(
+    cluster: ServerCluster, one: Stubs
+) -> None:
     failed, waiting = await several(one, 2)
     await fail(cluster, failed)
     names = [failed, waiting, "default/report/manual-none"]
@@ -76,7 +87,9 @@ async def test_runs_are_retried_by_name_with_an_answer_each(cluster: Cluster, on
     assert len(run.attempts) == 1, "what happened before is still known"
 
 
-async def test_many_names_are_several_entries_and_one_request(cluster: Cluster, one: Stubs) -> None:
+async def test_many_names_are_several_entries_and_one_request(
+    cluster: ServerCluster, one: Stubs
+) -> None:
     runs = await several(one, 250)
     index = cluster.servers["n1"].group.replica.state.index
     answer = await cancel(one, names=runs, request_id="many")
@@ -94,7 +107,7 @@ async def test_many_names_are_several_entries_and_one_request(cluster: Cluster, 
 
 
 async def test_a_filter_is_counted_first_and_then_done_in_slices(
-    cluster: Cluster, one: Stubs
+    cluster: ServerCluster, one: Stubs
 ) -> None:
     mine = await several(one, 230, "pay/a", labels={"team": "pay"}, queue="slow")
     other = await several(one, 3, "pay/b", queue="slow")
@@ -120,7 +133,7 @@ async def test_a_filter_is_counted_first_and_then_done_in_slices(
 
 
 async def test_a_wide_retry_makes_only_what_failed_or_was_cancelled_wait(
-    cluster: Cluster, one: Stubs
+    cluster: ServerCluster, one: Stubs
 ) -> None:
     failed, cancelled, waiting = await several(one, 3)
     await fail(cluster, failed)
@@ -131,7 +144,7 @@ async def test_a_wide_retry_makes_only_what_failed_or_was_cancelled_wait(
 
 
 async def test_a_run_that_fails_anew_is_not_retried_twice_by_one_request(
-    cluster: Cluster, one: Stubs
+    cluster: ServerCluster, one: Stubs
 ) -> None:
     """The next leader goes on with a request that the last one had half done."""
     first, second = await several(one, 2)
@@ -150,7 +163,7 @@ async def test_a_run_that_fails_anew_is_not_retried_twice_by_one_request(
 
 
 async def test_a_wide_change_goes_on_without_its_caller(
-    cluster: Cluster, one: Stubs, monkeypatch: pytest.MonkeyPatch
+    cluster: ServerCluster, one: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_sweeps, "ANSWER_WITHIN_S", 0.0)
     monkeypatch.setattr(_sweeps, "SLICE_RUNS", 2)
@@ -205,7 +218,9 @@ async def test_bad_requests_are_refused(one: Stubs) -> None:
             assert refused.reason == "FIELD_INVALID"
 
 
-async def test_a_job_with_many_runs_is_deleted_in_slices(cluster: Cluster, one: Stubs) -> None:
+async def test_a_job_with_many_runs_is_deleted_in_slices(
+    cluster: ServerCluster, one: Stubs
+) -> None:
     runs = await several(one, 250)
     request = job_pb2.DeleteJobRequest(name="report", cancel_active_runs=True, request_id=rid())
     seen: list[tuple[str, ...]] = []
@@ -223,7 +238,7 @@ async def test_a_job_with_many_runs_is_deleted_in_slices(cluster: Cluster, one: 
 
 
 async def test_a_watch_from_before_what_was_dropped_is_told_to_begin_anew(
-    cluster: Cluster, one: Stubs
+    cluster: ServerCluster, one: Stubs
 ) -> None:
     (first, *rest) = await several(one, 3)
     revision = cluster.servers["n1"].group.replica.state.index

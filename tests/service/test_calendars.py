@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 
 import tocsin
-from tests.support.api import DEADLINE_S, Cluster, Stubs, create, job, refusal, rid
+from tests.support.api import DEADLINE_S, ServerCluster, Stubs, create, job, refusal, rid
 from tocsin.v1 import calendar_pb2 as pb
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import BulkOperation
@@ -228,7 +228,7 @@ async def test_changing_a_calendar_plans_its_jobs_anew_and_says_how_far_it_is(on
     assert not left.HasField("next_fire_time")
 
 
-async def test_a_followers_calls_reach_the_leader(three: Cluster) -> None:
+async def test_a_followers_calls_reach_the_leader(three: ServerCluster) -> None:
     follower, _ = await three.followers()
     stubs = three.stubs[follower]
     await store(stubs, windows=WEEKEND)
@@ -238,7 +238,7 @@ async def test_a_followers_calls_reach_the_leader(three: Cluster) -> None:
 
 
 async def test_a_change_goes_on_under_the_next_leader(
-    three: Cluster, monkeypatch: pytest.MonkeyPatch
+    three: ServerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(walks, "PIECE_MAX", 2)
     names, halfway = BulkOperations._next_names, asyncio.Event()

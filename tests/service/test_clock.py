@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from tests.support.api import Cluster, Stubs, config, refusal, running, until
+from tests.support.api import ServerCluster, Stubs, config, refusal, running, until
 from tocsin.v1 import cluster_pb2, job_pb2
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
@@ -27,7 +27,7 @@ class WrongClock(HostClock):
 
 
 @asynccontextmanager
-async def running_with(parsed: Config, offsets_ms: dict[str, int]) -> AsyncIterator[Cluster]:
+async def running_with(parsed: Config, offsets_ms: dict[str, int]) -> AsyncIterator[ServerCluster]:
     """A cluster whose wall clocks are wrong from the start."""
 
     def make(node_id: str) -> Server:
@@ -35,7 +35,7 @@ async def running_with(parsed: Config, offsets_ms: dict[str, int]) -> AsyncItera
         clock.off_ms = offsets_ms[node_id]
         return Server(parsed, node_id, on_fatal=cluster.fatal.append, clock=clock)
 
-    cluster = Cluster(parsed)
+    cluster = ServerCluster(parsed)
     try:
         for node_id in parsed.node_ids:
             server = cluster.servers[node_id] = make(node_id)

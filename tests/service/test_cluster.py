@@ -11,7 +11,15 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.api import DEADLINE_S, Cluster, config_text, create, refusal, running, until
+from tests.support.api import (
+    DEADLINE_S,
+    ServerCluster,
+    config_text,
+    create,
+    refusal,
+    running,
+    until,
+)
 from tocsin import AsyncClient, errors
 from tocsin.v1 import cluster_pb2, run_pb2
 from tocsin_node.config import parse
@@ -20,12 +28,12 @@ from tocsin_node.raft.storage import backup
 from tocsin_node.recovery import restore
 
 
-def client(cluster: Cluster) -> AsyncClient:
+def client(cluster: ServerCluster) -> AsyncClient:
     return AsyncClient(list(cluster.config.api_addresses().values()))
 
 
 async def test_a_backup_comes_from_any_node_whole_and_leaves_nothing_there(
-    three: Cluster, tmp_path: Path
+    three: ServerCluster, tmp_path: Path
 ) -> None:
     leader = await three.leader()
     await create(three.stubs[leader], "kept")
@@ -52,7 +60,7 @@ async def test_a_backup_comes_from_any_node_whole_and_leaves_nothing_there(
 
 
 async def test_a_backup_that_is_cut_short_or_changed_leaves_no_file(
-    three: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    three: ServerCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = three.servers["n1"].node.api_address
     async with client(three) as caller:
@@ -76,7 +84,7 @@ async def test_a_backup_that_is_cut_short_or_changed_leaves_no_file(
             await caller.backup(tmp_path / "b", node_id="n9")
 
 
-async def test_leadership_moves_to_the_node_that_is_named(three: Cluster) -> None:
+async def test_leadership_moves_to_the_node_that_is_named(three: ServerCluster) -> None:
     leader = await three.leader()
     target = (await three.followers())[0]
     other = next(id_ for id_ in three.servers if id_ not in (leader, target))
@@ -99,7 +107,7 @@ async def test_leadership_moves_to_the_node_that_is_named(three: Cluster) -> Non
     assert await three.leader() == target
 
 
-async def test_a_node_that_lags_is_not_made_the_leader(three: Cluster) -> None:
+async def test_a_node_that_lags_is_not_made_the_leader(three: ServerCluster) -> None:
     leader = await three.leader()
     target = (await three.followers())[0]
     # It takes nothing in any more, but stays linked.
@@ -120,7 +128,7 @@ async def test_a_node_that_lags_is_not_made_the_leader(three: Cluster) -> None:
 
 
 async def test_one_backup_of_a_node_at_a_time(
-    three: Cluster, monkeypatch: pytest.MonkeyPatch
+    three: ServerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await create(three.stubs[await three.leader()], "kept")
     engine, service = three.servers["n1"].group.engine, three.stubs["n1"].cluster

@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from tests.support.api import Cluster, Stubs, config, create, job, refusal, rid, running
+from tests.support.api import ServerCluster, Stubs, config, create, job, refusal, rid, running
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import AttemptOutcome, Run
@@ -19,13 +19,13 @@ DAY_S = 86_400
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path) -> AsyncIterator[ServerCluster]:
     async with running(config(tmp_path)) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def one(cluster: Cluster) -> Stubs:
+def one(cluster: ServerCluster) -> Stubs:
     return cluster.stubs["n1"]
 
 
@@ -41,7 +41,7 @@ async def trigger(stubs: Stubs, name: str = "report") -> str:
     return run
 
 
-async def fail(cluster: Cluster, run: str) -> None:
+async def fail(cluster: ServerCluster, run: str) -> None:
     """Lets a worker that nobody sees fail a run for good."""
     replica = cluster.servers["n1"].group.replica
     granted = (await replica.execute(commands.Grant(run, "w", "w"))).value
@@ -112,7 +112,7 @@ async def test_a_job_says_why_its_oldest_run_waits(one: Stubs) -> None:
     assert "no worker offers handler 'nobody-has-it'" in (await get(one)).waits_for
 
 
-async def test_dead_letters_are_counted_and_found(cluster: Cluster, one: Stubs) -> None:
+async def test_dead_letters_are_counted_and_found(cluster: ServerCluster, one: Stubs) -> None:
     await create(one)
     await create(one, "fine")
     run: Any = await trigger(one)

@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from tests.service.test_limits import trigger
-from tests.support.api import Cluster, Stubs, config, create, refusal, rid, running
+from tests.support.api import ServerCluster, Stubs, config, create, refusal, rid, running
 from tocsin.v1 import job_pb2, queue_pb2, queue_pb2_grpc, run_pb2
 from tocsin_node.core import command as commands
 
@@ -20,13 +20,13 @@ KINDS = pytest.mark.parametrize("kind", [QUEUE, NAMESPACE])
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path) -> AsyncIterator[ServerCluster]:
     async with running(config(tmp_path)) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def one(cluster: Cluster) -> Stubs:
+def one(cluster: ServerCluster) -> Stubs:
     return cluster.stubs["n1"]
 
 
@@ -112,7 +112,7 @@ async def test_limits_are_changed_as_they_were_read(queues: Any) -> None:
 
 @KINDS
 async def test_a_pause_keeps_runs_waiting_and_says_so(
-    cluster: Cluster, one: Stubs, queues: Any, kind: Any
+    cluster: ServerCluster, one: Stubs, queues: Any, kind: Any
 ) -> None:
     await create(one)
     paused = await pause(queues, "default", kind, "ask ops")
@@ -142,7 +142,9 @@ async def test_a_pause_keeps_runs_waiting_and_says_so(
     assert shown.state_reason == f"{noun} default is at its concurrency limit of 1"
 
 
-async def test_resuming_what_is_not_paused_changes_nothing(cluster: Cluster, queues: Any) -> None:
+async def test_resuming_what_is_not_paused_changes_nothing(
+    cluster: ServerCluster, queues: Any
+) -> None:
     index = cluster.servers["n1"].group.replica.state.index
     assert not (await resume(queues, "q")).paused
     assert cluster.servers["n1"].group.replica.state.gates == {}

@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 
-from tests.support.api import Cluster, Stubs, create, refusal
+from tests.support.api import ServerCluster, Stubs, create, refusal
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.raft.errors import DiskFull
 from tocsin_node.replica import Replica
@@ -114,7 +114,7 @@ async def test_a_call_of_which_a_part_was_refused_does_not_say_that_nothing_was_
     assert len({result.run.name for result in results}) == len(triggers)
 
 
-async def test_every_node_takes_them_at_once_and_none_is_made_twice(three: Cluster) -> None:
+async def test_every_node_takes_them_at_once_and_none_is_made_twice(three: ServerCluster) -> None:
     stubs = list(three.stubs.values())
     await create(stubs[0], overlap_policy=job_pb2.OVERLAP_POLICY_ALLOW)
     triggers = [Trigger(name="report", request_id=f"n{number}") for number in range(100)]

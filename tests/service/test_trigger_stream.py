@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 
-from tests.support.api import DEADLINE_S, Cluster, Stubs, create, refusal, until
+from tests.support.api import DEADLINE_S, ServerCluster, Stubs, create, refusal, until
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.core.command import TriggerJob
 from tocsin_node.replica import Replica
@@ -86,7 +86,9 @@ async def test_a_message_that_breaks_the_rules_ends_the_stream(one: Stubs) -> No
         assert (refused.reason, refused.fields) == ("FIELD_INVALID", ["triggers"])
 
 
-async def test_only_the_leader_answers_and_says_so_when_it_no_longer_leads(three: Cluster) -> None:
+async def test_only_the_leader_answers_and_says_so_when_it_no_longer_leads(
+    three: ServerCluster,
+) -> None:
     leader = await three.leader()
     follower = (await three.followers())[0]
     refused = await refusal(three.stubs[follower].jobs.StreamTriggers().read())
@@ -109,7 +111,7 @@ async def test_only_the_leader_answers_and_says_so_when_it_no_longer_leads(three
 
 
 async def test_while_many_messages_are_unanswered_no_further_one_is_read(
-    three: Cluster, monkeypatch: Any
+    three: ServerCluster, monkeypatch: Any
 ) -> None:
     leader = await three.leader()
     stubs, replica = three.stubs[leader], three.servers[leader].group.replica
@@ -136,7 +138,9 @@ async def test_while_many_messages_are_unanswered_no_further_one_is_read(
     stream.cancel()
 
 
-async def test_a_node_that_stops_answers_what_it_has_and_ends_the_stream(three: Cluster) -> None:
+async def test_a_node_that_stops_answers_what_it_has_and_ends_the_stream(
+    three: ServerCluster,
+) -> None:
     leader = await three.leader()
     stubs = three.stubs[leader]
     await create(stubs, overlap_policy=job_pb2.OVERLAP_POLICY_ALLOW)
@@ -149,7 +153,7 @@ async def test_a_node_that_stops_answers_what_it_has_and_ends_the_stream(three: 
     await stopping
 
 
-async def test_a_node_that_stops_takes_no_new_stream(three: Cluster) -> None:
+async def test_a_node_that_stops_takes_no_new_stream(three: ServerCluster) -> None:
     """It would wait for its end."""
     leader = await three.leader()
     jobs = three.servers[leader]._services.jobs

@@ -13,7 +13,17 @@ import grpc
 import pytest
 
 from tests.properties.tzif import OneChange
-from tests.support.api import DEADLINE_S, Cluster, Stubs, config, create, job, refusal, rid, until
+from tests.support.api import (
+    DEADLINE_S,
+    ServerCluster,
+    Stubs,
+    config,
+    create,
+    job,
+    refusal,
+    rid,
+    until,
+)
 from tocsin.v1 import calendar_pb2, cluster_pb2, job_pb2
 from tocsin_node.config import Config
 from tocsin_node.leader.bulk import BulkOperations
@@ -42,7 +52,7 @@ def pair(name: str) -> tuple[ZoneDatabase, ZoneDatabase]:
     )
 
 
-async def start(cluster: Cluster, node_id: str, zones: ZoneDatabase) -> None:
+async def start(cluster: ServerCluster, node_id: str, zones: ZoneDatabase) -> None:
     server = Server(cluster.config, node_id, on_fatal=cluster.fatal.append, zones=zones)
     await server.start()
     cluster.servers[node_id] = server
@@ -52,8 +62,8 @@ async def start(cluster: Cluster, node_id: str, zones: ZoneDatabase) -> None:
 
 
 @asynccontextmanager
-async def running(parsed: Config, zones: ZoneDatabase) -> AsyncIterator[Cluster]:
-    cluster = Cluster(parsed)
+async def running(parsed: Config, zones: ZoneDatabase) -> AsyncIterator[ServerCluster]:
+    cluster = ServerCluster(parsed)
     try:
         for node_id in parsed.node_ids:
             await start(cluster, node_id, zones)
@@ -65,7 +75,7 @@ async def running(parsed: Config, zones: ZoneDatabase) -> AsyncIterator[Cluster]
         await cluster.stop()
 
 
-async def restart(cluster: Cluster, node_id: str, zones: ZoneDatabase) -> None:
+async def restart(cluster: ServerCluster, node_id: str, zones: ZoneDatabase) -> None:
     await cluster.stop_node(node_id)
     await start(cluster, node_id, zones)
     await cluster.leader()
@@ -122,7 +132,7 @@ async def clean(stubs: Stubs) -> None:
     assert [fault.message for one in audits for fault in one.faults] == []
 
 
-async def runs_of(cluster: Cluster, name: str) -> list[Any]:
+async def runs_of(cluster: ServerCluster, name: str) -> list[Any]:
     leader = await cluster.leader()
     state = cluster.servers[leader].group.replica.state
     return [run for run in state.runs.values() if run.job == f"default/{name}"]

@@ -103,7 +103,7 @@ class _Captured:
 class Node:
     """One member through all its lives."""
 
-    def __init__(self, cluster: Cluster, node_id: str) -> None:
+    def __init__(self, cluster: RaftSimCluster, node_id: str) -> None:
         self.id = node_id
         self.disk = SimDisk(cluster.rng_of("disk", node_id))
         self.lives = 0
@@ -257,7 +257,7 @@ class Node:
                 self._cluster.on_commit(self)
 
 
-class Cluster:
+class RaftSimCluster:
     """Nodes by id, the world they live in, and who watches them.
 
     Args:
@@ -407,7 +407,7 @@ def _term(node: Node) -> int:
 
 
 @contextlib.contextmanager
-def simulated(size: int, seed: object, **changes: Any) -> Iterator[Cluster]:
+def simulated(size: int, seed: object, **changes: Any) -> Iterator[RaftSimCluster]:
     """A cluster in a world of its own; outside of it, everything is as before."""
     state = random.getstate()
     random.seed(str(seed))
@@ -416,7 +416,7 @@ def simulated(size: int, seed: object, **changes: Any) -> Iterator[Cluster]:
         tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as folder,
         contextlib.ExitStack() as patches,
     ):
-        cluster = Cluster(Path(folder), size, seed, **changes)
+        cluster = RaftSimCluster(Path(folder), size, seed, **changes)
         for target, name, value in _physics(cluster):
             patches.enter_context(mock.patch.object(target, name, value))
         try:
@@ -428,7 +428,7 @@ def simulated(size: int, seed: object, **changes: Any) -> Iterator[Cluster]:
             random.setstate(state)
 
 
-def _physics(cluster: Cluster) -> Iterator[tuple[Any, str, Any]]:
+def _physics(cluster: RaftSimCluster) -> Iterator[tuple[Any, str, Any]]:
     """What a world has instead of this machine's clock and chance, and who looks on."""
     checker = cluster.checker
     secret = cluster.rng_of("secrets")
@@ -475,5 +475,5 @@ def _physics(cluster: Cluster) -> Iterator[tuple[Any, str, Any]]:
     yield Journal, "_load", watched_load
 
 
-def _owner(cluster: Cluster, journal: Journal) -> str:
+def _owner(cluster: RaftSimCluster, journal: Journal) -> str:
     return next(node.id for node in cluster.nodes.values() if node.disk is journal._disk)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import shutil
 
-from tests.sim.cluster import Cluster, Node
+from tests.sim.cluster import Node, RaftSimCluster
 from tocsin_node.raft._progress import PROGRESS_NAME
 from tocsin_node.raft.storage.datadir import JOURNAL_NAME
 
@@ -13,7 +13,7 @@ from tocsin_node.raft.storage.datadir import JOURNAL_NAME
 class Damage:
     """Damages one node, and recovers it as an operator would if it is then refused."""
 
-    def __init__(self, cluster: Cluster, node: Node, rng: random.Random) -> None:
+    def __init__(self, cluster: RaftSimCluster, node: Node, rng: random.Random) -> None:
         self.node = node
         self._cluster = cluster
         self._rng = rng

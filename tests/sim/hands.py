@@ -19,7 +19,7 @@ import pysyncobj.node
 import pysyncobj.syncobj
 import pysyncobj.transport
 
-from tests.sim.cluster import OPTIONS, Cluster, simulated
+from tests.sim.cluster import OPTIONS, RaftSimCluster, simulated
 from tocsin_node.raft import _frames
 
 Entry = tuple[int, int]  # index, term
@@ -207,7 +207,7 @@ class Stock(Hands):
 class Ours(Hands):
     """The engine of the product."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RaftSimCluster) -> None:
         super().__init__(list(cluster.nodes))
         self.cluster = cluster
         self._waits = False

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from tests.sim.cluster import OPTIONS, Cluster, Node, simulated
+from tests.sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
 from tests.sim.damage import Damage
 from tests.sim.links import Weather, calm
 from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, RaftError
@@ -88,7 +88,7 @@ def play(seed: int) -> Outcome:
 
 
 class History:
-    def __init__(self, cluster: Cluster, chance: random.Random, *, duel: bool) -> None:
+    def __init__(self, cluster: RaftSimCluster, chance: random.Random, *, duel: bool) -> None:
         self.faults = 0
         self._cluster = cluster
         self._world = cluster.world

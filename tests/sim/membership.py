@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from dataclasses import replace
 
-from tests.sim.cluster import OPTIONS, Cluster, Node, simulated
+from tests.sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
 from tests.sim.history import WEATHERS, History
 from tocsin_node.raft.engine import Engine, RaftError
 
@@ -57,7 +57,7 @@ def play(seed: int) -> tuple[list[str], Counter[str]]:
 
 
 class _Changing(History):
-    def __init__(self, cluster: Cluster, chance: random.Random) -> None:
+    def __init__(self, cluster: RaftSimCluster, chance: random.Random) -> None:
         super().__init__(cluster, chance, duel=False)
         # Faults aim at changes instead: without a leader there would be few of them.
         self._struck_commits = self._usurpers = 0.0

@@ -12,7 +12,7 @@ from typing import Any
 import pysyncobj.journal
 import pytest
 
-from tests.sim.cluster import OPTIONS, Cluster, simulated
+from tests.sim.cluster import OPTIONS, RaftSimCluster, simulated
 from tests.sim.hands import Hands, ours, stock
 from tests.sim.switches import broken
 from tocsin_node.raft.storage import snapshot as snapshot_module
@@ -222,7 +222,7 @@ def test_a_crash_between_a_snapshot_and_the_compaction_that_follows(tmp_path):
         assert held not in hands.log("n2"), "acknowledged before the crash"
 
 
-def crash_in_a_snapshot(cluster: Cluster, operations: int) -> None:
+def crash_in_a_snapshot(cluster: RaftSimCluster, operations: int) -> None:
     """n2 loses power at the so-many-th operation of its disk after a snapshot has begun."""
     cluster.start()
     node = cluster.nodes["n2"]
@@ -253,12 +253,12 @@ def crash_in_a_snapshot(cluster: Cluster, operations: int) -> None:
     assert machine_values(cluster) >= len(cluster.checker.acked)
 
 
-async def propose(cluster: Cluster, engine: Any, command: bytes) -> None:
+async def propose(cluster: RaftSimCluster, engine: Any, command: bytes) -> None:
     with contextlib.suppress(Exception):
         cluster.checker.acknowledge(command, await engine.propose(command, timeout=5.0))
 
 
-def machine_values(cluster: Cluster) -> int:
+def machine_values(cluster: RaftSimCluster) -> int:
     machines = [node.machine for node in cluster.nodes.values()]
     return min(len(machine.values) for machine in machines if machine is not None)
 

@@ -110,7 +110,7 @@ class Stubs:
 
 
 @dataclass
-class Cluster:
+class ServerCluster:
     config: Config
     servers: dict[str, Server] = field(default_factory=dict)
     stubs: dict[str, Stubs] = field(default_factory=dict)
@@ -166,8 +166,8 @@ class Cluster:
 
 
 @contextlib.asynccontextmanager
-async def running(config: Config) -> AsyncIterator[Cluster]:
-    cluster = Cluster(config)
+async def running(config: Config) -> AsyncIterator[ServerCluster]:
+    cluster = ServerCluster(config)
     try:
         await cluster.start()
         yield cluster
@@ -183,7 +183,7 @@ async def one(tmp_path: Path) -> AsyncIterator[Stubs]:
 
 
 @pytest.fixture
-async def three(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def three(tmp_path: Path) -> AsyncIterator[ServerCluster]:
     async with running(config(tmp_path, 3)) as cluster:
         await cluster.leader()
         yield cluster

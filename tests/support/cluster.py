@@ -26,7 +26,7 @@ raft: {segment: 4MiB, disk_reserve: 1MiB}
 """
 
 
-class Cluster:
+class ProcessCluster:
     """A scratch cluster, and the questions that tests ask it."""
 
     def __init__(self, scratch: Scratch) -> None:
@@ -103,13 +103,13 @@ def _accepts(address: str) -> bool:
 
 
 @contextmanager
-def running(folder: Path, nodes: int, *, secured: bool = False) -> Iterator[Cluster]:
+def running(folder: Path, nodes: int, *, secured: bool = False) -> Iterator[ProcessCluster]:
     """A started cluster of n1, n2, ... that is stopped in the end."""
     scratch = Scratch(
         folder, [f"n{number + 1}" for number in range(nodes)], SETTINGS, secured=secured
     )
     try:
-        cluster = Cluster(scratch)
+        cluster = ProcessCluster(scratch)
         cluster.start()
         yield cluster
     finally:
@@ -117,12 +117,12 @@ def running(folder: Path, nodes: int, *, secured: bool = False) -> Iterator[Clus
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Cluster]:
+def three(tmp_path: Path) -> Iterator[ProcessCluster]:
     with running(tmp_path, 3) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def five(tmp_path: Path) -> Iterator[Cluster]:
+def five(tmp_path: Path) -> Iterator[ProcessCluster]:
     with running(tmp_path, 5) as cluster:
         yield cluster

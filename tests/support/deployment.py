@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 
 from tests.docs.pages import block
-from tests.support.cluster import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import AsyncClient
 from tocsin_node.runtime.ports import free_ports
 
 HOSTS = {"n1": "a.example", "n2": "b.example", "n3": "c.example"}
 
 
-class Deployment(Cluster):
+class Deployment(ProcessCluster):
     def follow(self, page, part):
         """Runs a shell block, leaving out nodes that this cluster does not have."""
         script = block(f"operations/{page}", part)

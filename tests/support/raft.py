@@ -137,7 +137,7 @@ class HandSyncer:
         self._theirs.close()
 
 
-class Cluster:
+class EngineCluster:
     """Members by node id. Helpers hang here too, as test modules cannot import this one."""
 
     until = staticmethod(until)
@@ -203,11 +203,11 @@ class Cluster:
 
 
 @pytest.fixture
-async def new_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Cluster]]:
-    made: list[Cluster] = []
+async def new_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., EngineCluster]]:
+    made: list[EngineCluster] = []
 
-    def new(size: int = 3, **options: Any) -> Cluster:
-        cluster = Cluster(
+    def new(size: int = 3, **options: Any) -> EngineCluster:
+        cluster = EngineCluster(
             tmp_path / f"c{len(made)}", size, replace(FAST if size > 1 else FAST_ALONE, **options)
         )
         made.append(cluster)

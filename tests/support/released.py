@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
 from tocsin import ApiError, AsyncClient
 from tocsin_node.verify.scratch import Scratch
 
@@ -78,7 +78,7 @@ def python(variables: dict[str, str], *arguments: str | Path) -> str:
     return done.stdout
 
 
-class MixedCluster(Cluster):
+class MixedCluster(ProcessCluster):
     """A cluster in which each node runs either the released or the current code."""
 
     def __init__(self, scratch: Scratch, released: dict[str, str]) -> None:
@@ -95,7 +95,7 @@ class MixedCluster(Cluster):
 
 
 async def until_shards_use(
-    cluster: Cluster, client: AsyncClient, schema: int, shards: Iterable[int]
+    cluster: ProcessCluster, client: AsyncClient, schema: int, shards: Iterable[int]
 ) -> None:
     """Waits until every node reports this schema in each of the shards."""
 

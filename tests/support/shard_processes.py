@@ -11,7 +11,7 @@ import signal
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, ProcessCluster
 from tests.support.shards import free_offset
 from tocsin import ApiError, AsyncClient
 from tocsin.shards import ShardState
@@ -20,7 +20,7 @@ from tocsin_node.verify.scratch import Scratch
 from tocsin_node.verify.shard_drill import shard_pids
 
 
-class ShardedCluster(Cluster):
+class ShardedCluster(ProcessCluster):
     """It can wrap the `scratch` of any running cluster."""
 
     def free_offset(self) -> int:

@@ -1,9 +1,9 @@
-"""A sharded cluster in this process: one `Cluster` of real nodes for each shard."""
+"""A sharded cluster in this process: one `ServerCluster` of real nodes for each shard."""
 
 import asyncio
 import contextlib
 
-from tests.support.api import DEADLINE_S, Cluster, config, until
+from tests.support.api import DEADLINE_S, ServerCluster, config, until
 from tocsin import AsyncClient
 from tocsin._transport.addresses import split_address
 from tocsin_node.core.command import (
@@ -23,11 +23,11 @@ def free_offset(addresses):
 
 
 class Sharded:
-    """`shards[0]` is home. Each value is a `tests.support.api.Cluster`."""
+    """`shards[0]` is home. Each value is a `ServerCluster`."""
 
     def __init__(self, home_config):
         self.config = home_config
-        self.shards = {0: Cluster(home_config)}
+        self.shards = {0: ServerCluster(home_config)}
 
     async def leader(self, shard=0):
         """The server that leads a shard."""
@@ -55,7 +55,7 @@ class Sharded:
         shard = max(self.shards) + 1
         offset = free_offset(at for node in self.config.nodes for at in node.advertised.values())
         await self.execute(0, AddShard(shard, offset))
-        self.shards[shard] = Cluster(self.config.for_shard(shard, offset))
+        self.shards[shard] = ServerCluster(self.config.for_shard(shard, offset))
         await self.shards[shard].start()
         await self.execute(0, SetShardState(shard, ShardState.ACTIVE))
         listed = tuple((await self.state()).sharding.shards.values())

@@ -53,7 +53,7 @@ class _SessionsAway(api.TokenChannel):
         )
 
 
-class TwoShards(api.Cluster):
+class TwoShards(api.ServerCluster):
     async def start(self):
         self.sharded = Sharded(self.config)
         await self.sharded.shards[0].start()
@@ -91,7 +91,7 @@ def layout(request, monkeypatch):
     """Decides what `tests.support.api.running` starts."""
     if getattr(request, "param", "") == "two-shards":
         turns = itertools.cycle([AWAY] if request.function.__name__ in TOGETHER else [AWAY, 0])
-        monkeypatch.setattr(api, "Cluster", TwoShards)
+        monkeypatch.setattr(api, "ServerCluster", TwoShards)
         monkeypatch.setattr(api, "TokenChannel", _SessionsAway)
         monkeypatch.setattr(placing, "least_loaded", lambda state, loads: next(turns))
         if request.function.__name__ == LEASE_TEST:  # it never confirms its lease

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.api import config, free_address
-from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
 from tests.support.web_cluster import web_cluster, with_web
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import Pool
@@ -44,7 +44,7 @@ async def logged(scratch, name, pattern, count=1):
     async def matches():
         return re.findall(pattern, scratch.tail(name, 200))[count - 1 :]
 
-    await Cluster(scratch).until(pattern, matches)
+    await ProcessCluster(scratch).until(pattern, matches)
     return (await matches())[0]
 
 
@@ -60,13 +60,13 @@ async def test_a_node_restarts_its_web_process_and_takes_it_along(tmp_path):
         with listen(address):
             scratch.start_node("n1")
             await logged(scratch, "n1", "is down")
-            async with Cluster(scratch).client() as client:
+            async with ProcessCluster(scratch).client() as client:
                 assert "in use" in " ".join((await client.cluster_status("n1")).alarms)
         os.kill(int(await logged(scratch, "n1", started)), signal.SIGKILL)
         await logged(scratch, "n1", started, 2)
         assert await connects(address)
         scratch.kill("n1")
-        await Cluster(scratch).until("the web process ends", closed)
+        await ProcessCluster(scratch).until("the web process ends", closed)
     finally:
         scratch.stop()
 
