@@ -53,7 +53,7 @@ REGULAR = b"\x00"
 APPEND_BYTES_MAX = 8 * 1024 * 1024
 # Limit per peer and pass, so that a peer that is far behind does not delay the others.
 SEND_BYTES_PER_PASS = 512 * 1024
-# How long a new commit index waits for a batch that carries it, before it is sent by itself.
+# How long the leader waits for a batch to carry a new commit index, before sending it alone.
 COMMIT_NOTICE_DELAY_S = 0.005
 # Maximum committed entries that a follower leaves unapplied while its journal is syncing.
 APPLY_LATER_MAX = 16

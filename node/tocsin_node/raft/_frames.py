@@ -165,7 +165,7 @@ class PreVoteReply(TypedDict):
 
 
 class Ping(TypedDict):
-    """Round 0 only keeps a link alive; others ask whether the leader of `term` still leads.
+    """Round 0 is a keep-alive. Other rounds confirm that the leader of `term` still leads.
 
     `stored` is the highest committed index on the sender's disk.
     """

@@ -243,7 +243,7 @@ class PeerLink:
         return NodeName(self._transport.hello()["cluster_id"], self.expected.id)
 
     def _read(self) -> None:
-        """Reads until nothing is left: what TLS has buffered would not wake the loop again."""
+        """Reads until the socket is empty, because data buffered by TLS would not wake the loop."""
         budget = READ_BUDGET_BYTES
         buffer = self._transport.buffer
         while not self.closed:

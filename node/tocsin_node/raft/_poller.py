@@ -42,7 +42,7 @@ class LoopPoller:
         if old is not None and old.callback == callback:
             subscription = old
         else:
-            # The number may have belonged to a socket closed before: drop its handles first.
+            # The descriptor may be reused from a closed socket, so drop its old callbacks first.
             self.unsubscribe(descr)
             subscription = self._subscriptions[descr] = _Subscription(descr, callback)
         added = eventMask & ~subscription.mask

@@ -121,7 +121,7 @@ class MessageRules:
         elif kind == "next_node_idx":
             self._ack(node, message, deliver)
             if not self._core.can_advance():
-                return  # Most acks change nothing: every entry gets one from each peer.
+                return  # Most acks need no pass, since each peer acknowledges every entry.
         elif kind == "response_vote":
             self._vote(node, message, deliver)
         elif kind in ("request_vote", "timeout_now"):
@@ -218,7 +218,7 @@ class MessageRules:
         self._core.keep_next_index(node, (self._core.match_index(node) or 0) + 1)
 
     def _vote(self, node: Any, message: Message, deliver: Deliver) -> None:
-        # The core counts answers, not voters.
+        # PySyncObj counts replies, not voters, so drop a peer's duplicate votes.
         if message["term"] != self._votes_term:
             self._votes_term = message["term"]
             self._voters.clear()

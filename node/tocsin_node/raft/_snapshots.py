@@ -190,7 +190,7 @@ class Snapshots:
             self._write()  # A whole checkpoint interval has passed, so stop postponing it.
         self._overdue = self._busy
         if self._busy:
-            return  # One is being written; the next one covers this.
+            return  # A snapshot is still being written, so skip this checkpoint.
         self._start(index, term)
 
     def _start_now(self) -> None:

@@ -52,7 +52,7 @@ class Overloaded(RaftError):
 
 
 class DiskFull(RaftError):
-    """This node's disk is down to its reserve, which is not for user writes. Nothing was logged."""
+    """Free disk space is too low for this write. Nothing entered the log."""
 
 
 class OperationTooLarge(RaftError, ValueError):

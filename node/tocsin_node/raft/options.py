@@ -28,11 +28,11 @@ class RaftOptions:
         connect_retry_ms: pause between attempts to reach a peer.
         max_batch_ops, max_batch_bytes: the limits of one batch; only command bytes count.
         max_op_bytes: the largest operation. One above max_batch_bytes gets its own entry.
-        max_pending_ops, max_pending_bytes: room for proposals that have no result yet.
-        reserved_pending_ops, reserved_pending_bytes: further room, for `reserved=True` alone.
+        max_pending_ops, max_pending_bytes: limits on the proposals that have no result yet.
+        reserved_pending_ops, reserved_pending_bytes: extra capacity for `reserved=True` proposals.
         segment_bytes: size at which the journal starts another file.
-        disk_reserve_bytes: room on the disk that is kept for `reserved=True`.
-        disk_margin_bytes: free room below which other proposals are refused.
+        disk_reserve_bytes: disk space that is kept for `reserved=True` proposals.
+        disk_margin_bytes: the free disk space below which other proposals are refused.
         snapshot_every_entries, snapshot_every_bytes: the amount of log between snapshots. Use the
             same values on all nodes, because they compare their states at each snapshot.
         can_grow: whether the group may have members that its founders do not know.

@@ -35,7 +35,7 @@ class Disk:
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     def allocate(self, fd: int, size_bytes: int) -> None:
-        """Gives a file its blocks in advance, reading as zeros, where the file system can."""
+        """Preallocates a file's blocks as zeros, if the file system supports it."""
         files.allocate(fd, size_bytes)
 
     def size(self, fd: int) -> int:

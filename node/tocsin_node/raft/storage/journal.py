@@ -333,7 +333,7 @@ class Journal:
         index = self._entries[entryFrom][1]
         del self._entries[entryFrom:]
         self._change(fmt.TYPE_TRUNCATE, index, 0, b"")
-        # Other entries may take these places before the sync under way ends.
+        # The sync in progress must not mark replacement entries at these indexes as durable.
         self._durable_index = min(self._durable_index, index - 1)
         if self._in_flight is not None:
             self._in_flight = (self._in_flight[0], min(self._in_flight[1], index - 1))
@@ -387,7 +387,7 @@ class Journal:
         return self._snapshot_index
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
-        """Nothing is postponed to this timer."""
+        """Required by PySyncObj; this journal has no periodic work."""
 
     def _destroy(self) -> None:
         self.close()

@@ -28,7 +28,7 @@ HEADER = struct.Struct("<IIIBBQQH")
 SEGMENT = struct.Struct("<IQIQBQQ")
 _MARK = 0xC51A
 _MARK_BYTES = struct.pack("<H", _MARK)
-_MARK_OFFSET = 30  # last, so that no sector which holds the end of a header is all zero
+_MARK_OFFSET = 30  # the mark is last, so a sector with the end of a header is never all zero
 GROUP_START = 1
 _SECTOR_BYTES = 512
 

@@ -26,7 +26,7 @@ class Syncer(Protocol):
     """Syncs files for the journal, one request at a time."""
 
     def attach(self, fd: int, folder: Path) -> None:
-        """From the next request on: sync this file, and the first time its folder too."""
+        """Sets the file that later requests sync. The first of them also syncs its folder."""
 
     def request(self) -> None:
         """Asks for a sync of all that has been written to the attached file."""
