@@ -69,7 +69,7 @@ def test_what_is_kept_for_a_covering_run_goes_with_the_ledger():
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
-def test_a_backfill_that_reuses_a_request_id_gets_the_results_of_the_existing_runs(is_finished):
+def test_a_backfill_with_a_reused_request_id_gets_the_existing_results(is_finished):
     h = History(schema=7)
     h.occur(FAILED)
     run = h.backfill(1, again=True)
