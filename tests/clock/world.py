@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Any, cast
 
 from tests.support.leader import CLUSTER, T0_MS, HandClock
+from tests.support.log import single_commands
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import parse
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import Job, JobSpec, Outcome, Schedule
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.snapshot import restore, snapshot

@@ -5,9 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from tests.support.log import single_commands
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import BYTES_MAX, COMMANDS_MAX, MARK, pack, single_commands, unpack
+from tocsin_node.core.batch import BYTES_MAX, COMMANDS_MAX, MARK, pack, unpack
 from tocsin_node.core.model import AttemptOutcome, Outcome
 
 PLAN = c.Plan(T0, T0 + 10_000, T0 + 10_000)

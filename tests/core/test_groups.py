@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.log import single_commands
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import Grants, MixedFires, pack, single_commands
+from tocsin_node.core.batch import Grants, MixedFires, pack
 from tocsin_node.core.model import (
     AttemptOutcome,
     JobSpec,

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from tests.support.leader import JOB, Node, freeze, together, until, virtual
+from tests.support.log import single_commands
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import pack, single_commands
+from tocsin_node.core.batch import pack
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.leader.dispatch import placement

@@ -22,7 +22,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store.runs import scopes_of
+from tocsin_node.core.store.counters import key_scope
 
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
@@ -236,3 +236,10 @@ def test_a_wide_change_under_one_request_id_changes_each_run_once_whoever_leads(
     assert isinstance(again, Applied)
     assert again.repeated
     assert {name: m.state.runs[name].hand_retry_count for name in runs} == dict.fromkeys(runs, 1)
+
+
+def scopes_of(state, run):
+    """The scopes in which a run's lease is counted."""
+    own, key = state.index_for(run), key_scope(run.job, run.template)
+    scopes = (ScopeKind.QUEUE, run.template.queue), own.namespace.scope, own.scope
+    return scopes if key is None else (*scopes, key)

@@ -17,8 +17,8 @@ import pytest
 
 from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
+from tests.support.log import single_commands
 from tocsin_node.core import snapshot as snapshot_module
-from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
 from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.lease import blocked

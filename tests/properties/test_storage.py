@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.properties import test_groups, test_histories
+from tests.support.log import single_commands
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import single_commands
 from tocsin_node.core.machine import apply_entry
 from tocsin_node.core.model import ByteLimits
 from tocsin_node.core.snapshot import restore, snapshot

@@ -12,9 +12,9 @@ import pytest
 
 from tests.properties import test_groups, test_histories
 from tests.release import replay
+from tests.support.log import single_commands
 from tests.support.released import V0_3, each_release, python
 from tocsin_node.core import command
-from tocsin_node.core.batch import single_commands
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
 MIXED_HISTORY = Path(__file__).with_name("mixed_history.py")

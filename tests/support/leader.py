@@ -17,11 +17,11 @@ from typing import Any, cast
 
 import msgspec
 
+from tests.support.log import single_commands
 from tocsin.v1 import worker_pb2
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import parse
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import (
     CalendarSpec,
     Job,

@@ -151,20 +151,6 @@ def size(one: Command | Group) -> int:
     return len(one.runs) if isinstance(one, Grants | Successes) else 1
 
 
-def single_commands(payload: bytes) -> list[AnyCommand]:
-    """What an operation holds, one by one: for those who read the log."""
-    found: list[AnyCommand] = []
-    for one in unpack(payload):
-        if isinstance(one, Grants):
-            found += [Grant(run, one.worker_id, one.instance_id) for run in one.runs]
-        elif isinstance(one, Fires | Successes):
-            found += one.commands()
-        else:
-            assert not isinstance(one, Commands), "unpack leaves no such group"
-            found.append(one)
-    return found
-
-
 def _pieces(
     commands: Sequence[Command | Group], written: Mapping[int, bytes]
 ) -> Iterator[Sequence[Command | Group]]:

@@ -9,10 +9,8 @@ from tocsin_node.core.model import (
     Cause,
     Run,
     RunState,
-    Scope,
-    ScopeKind,
 )
-from tocsin_node.core.store.counters import key_name, key_scope
+from tocsin_node.core.store.counters import key_name
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
@@ -312,10 +310,3 @@ LEAVE = {
     RunState.CANCELLED: _leave_done,
     RunState.FAILED: _leave_failed,
 }
-
-
-def scopes_of(state: State, run: Run) -> tuple[Scope, ...]:
-    """What a run is counted in while it is held: the same from its making to its end."""
-    own, key = state.index_for(run), key_scope(run.job, run.template)
-    scopes = (ScopeKind.QUEUE, run.template.queue), own.namespace.scope, own.scope
-    return scopes if key is None else (*scopes, key)
