@@ -695,7 +695,7 @@ class JobCalls(RunCalls):
         return _convert.read_optional(Backfill, response, "backfill")
 
     async def cancel_backfill(self, name: str, *, request_id: str | None = None) -> Backfill | None:
-        """Stops the active backfill and cancels its pending runs. Running attempts continue.
+        """Stops a job's backfills and cancels their waiting runs. Running attempts continue.
 
         Returns:
             The job's latest backfill, or None if there was no recent one.

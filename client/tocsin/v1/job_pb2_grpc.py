@@ -284,7 +284,8 @@ class JobServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelBackfill(self, request, context):
-        """Stops the active backfill and cancels its pending runs. Running attempts continue.
+        """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
+        operator. Running attempts continue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -89,7 +89,9 @@ class JobServiceStub:
     GetBackfill: _grpc.UnaryUnaryMultiCallable[_job_pb2.GetBackfillRequest, _job_pb2.GetBackfillResponse]
     """Returns the progress of a job's latest backfill."""
     CancelBackfill: _grpc.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]
-    """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+    """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
+    operator. Running attempts continue.
+    """
     ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -160,7 +162,9 @@ class JobServiceAsyncStub(JobServiceStub):
     GetBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.GetBackfillRequest, _job_pb2.GetBackfillResponse]  # type: ignore[assignment]
     """Returns the progress of a job's latest backfill."""
     CancelBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]  # type: ignore[assignment]
-    """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+    """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
+    operator. Running attempts continue.
+    """
     ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -342,7 +346,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.CancelBackfillRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CancelBackfillResponse, _abc.Awaitable[_job_pb2.CancelBackfillResponse]]:
-        """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+        """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
+        operator. Running attempts continue.
+        """
 
     @_abc_1.abstractmethod
     def ListStalls(

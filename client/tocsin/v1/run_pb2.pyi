@@ -365,7 +365,7 @@ class Run(_message.Message):
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
-    `event-{log index}-{n}`.
+    `event-{log index}-{n}`. An `after` name ends in `-{hash}` if it could be ambiguous.
     """
     idempotency_key: _builtins.str
     """The run's name, `#` and the job's `uid`. It is the same for all attempts, and is never reused."""

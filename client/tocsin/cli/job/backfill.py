@@ -52,7 +52,7 @@ ASK_ABOVE = 100  # occurrences
 )
 @click.option("--wait", is_flag=True, help="Wait for all backfill runs to finish.")
 @click.option("--status", is_flag=True, help="Show the progress of the latest backfill.")
-@click.option("--cancel", is_flag=True, help="Cancel the active backfill and its pending runs.")
+@click.option("--cancel", is_flag=True, help="Stop backfilling, and cancel the runs that wait.")
 @click.option(
     "--request-id", help="Unique id that makes this request safe to repeat.  [default: generated]"
 )

@@ -77,13 +77,13 @@ class Diagnosis:
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
         runs = [run for run in held if run.due_time_ms <= self._now_ms]
-        is_brake = job.pause_note.startswith(auto_pause.NOTE)
-        if runs or is_brake:
+        is_automatic = job.pause_note.startswith(auto_pause.NOTE)
+        if runs or is_automatic:
             yield Stall(
-                kinds.AUTO_PAUSED if is_brake else kinds.HELD,
+                kinds.AUTO_PAUSED if is_automatic else kinds.HELD,
                 job.name,
                 f"job {job.name} was {job.pause_note}"
-                if is_brake
+                if is_automatic
                 else holds.reason(self._state, job.name),
                 len(runs),
                 tuple(run.name for run in runs[:EXAMPLES]),
