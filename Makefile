@@ -162,7 +162,7 @@ clean: ## remove what make made: environments, caches, build output
 	$(BIN)/python $(PIP_INSTALL) -r requirements.lock
 	$(BIN)/python $(PIP_INSTALL) --no-build-isolation --editable .
 	$(BIN)/python -m pip check --quiet
-	$(BIN)/python -m compileall -q client node
+	$(BIN)/python -m compileall -q client node bench
 	@touch $@
 
 # For the client in another language; without npm its test is skipped, and says so.

@@ -60,7 +60,10 @@ def extract(folder: Path, commit: str) -> dict[str, str]:
         stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
         stop(f"needs git and commit {commit[:7]}: use a full clone (git fetch --unshallow)")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return {"PYTHONPATH": f"{folder / 'client'}{os.pathsep}{folder / 'node'}"}
+    return {
+        "PYTHONPATH": f"{folder / 'client'}{os.pathsep}{folder / 'node'}",
+        "PYTHONDONTWRITEBYTECODE": "",  # compiling the source takes longer than starting a node
+    }
 
 
 def python(variables: dict[str, str], *arguments: str | Path) -> str:
