@@ -294,7 +294,7 @@ class _Upstream:
     def _stretches(
         self, question: Question, after_ms: int
     ) -> Iterator[tuple[int, int, Range | None]]:
-        """The decided parts of a window, both ends inclusive. The ledger has forgotten a None."""
+        """The decided parts of a window, ends inclusive, with their ledger range if still kept."""
         ledger, until_ms = self._ledger, question.until_ms
         first_ms = after_ms if question.replaced else max(after_ms, self._job.anchor_time_ms)
         if first_ms < (last_ms := min(ledger.floor_ms, until_ms)):
