@@ -13,7 +13,6 @@ Keep the returned task, because the event loop holds only a weak reference, and 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
@@ -33,29 +32,29 @@ class RestartLoop:
 
     Attributes:
         pause_s: the pause that follows the current run.
-        stopping: set it to end the pause and prevent further runs.
     """
 
     def __init__(self, min_s: float, max_s: float) -> None:
         self._min_s, self._max_s = min_s, max_s
         self.pause_s = min_s
-        self.stopping = asyncio.Event()
 
     def reset(self) -> None:
         self.pause_s = self._min_s
 
-    async def run(self, work: Callable[[], Awaitable[bool]]) -> None:
-        """Calls `work` for as long as it returns True, which asks for a restart."""
-        while not self.stopping.is_set():
+    async def run(
+        self,
+        work: Callable[[], Awaitable[bool]],
+        pause: Callable[[float], Awaitable[object]] | None = None,
+    ) -> None:
+        """Calls `work` until it returns False. `pause` replaces the sleep between two calls."""
+        while True:
             timer = asyncio.get_running_loop().call_later(self._max_s, self.reset)
             try:
                 if not await work():
                     return
             finally:
                 timer.cancel()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self.pause_s):
-                    await self.stopping.wait()
+            await (pause or asyncio.sleep)(self.pause_s)
             self.pause_s = min(2 * self.pause_s, self._max_s)
 
 

@@ -46,8 +46,10 @@ class Child:
         self._writer: asyncio.StreamWriter | None = None
         self._notice: Notice = {}
         self._restarts = restarts = RestartLoop(RESTART_MIN_S, RESTART_MAX_S)
-        self._stopping = restarts.stopping
-        self.task = keep_running(lambda: restarts.run(self._run), f"supervising shard {shard_id}")
+        self._stopping = asyncio.Event()
+        self.task = keep_running(
+            lambda: restarts.run(self._run, self._pause), f"supervising shard {shard_id}"
+        )
 
     def stop(self) -> None:
         """Asks the process to stop. `task` ends when it has."""
@@ -68,6 +70,8 @@ class Child:
 
     async def _run(self) -> bool:
         """Runs the process once, and returns whether to restart it."""
+        if self._stopping.is_set():
+            return False
         try:
             self.exit_code = code = await self._run_process()
         except OSError as error:
@@ -90,6 +94,10 @@ class Child:
         pause_s = self._restarts.pause_s
         log.warning("shard %d ended with %s; restarting it in %g s", self.shard_id, how, pause_s)
         return True
+
+    async def _pause(self, pause_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._stopping.wait(), pause_s)
 
     async def _run_process(self) -> int:
         self.report, self._notice = Report(), {}
