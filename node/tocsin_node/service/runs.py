@@ -1,8 +1,8 @@
 """RunService: reads, cancels, retries and watches runs.
 
-A watch is served by any node from what it has applied, and keeps no queue: each time it goes on
-from a revision through the runs ordered by their last change. So a slow reader costs no memory,
-sees the newest state of each run instead of every step, and can resume on another node.
+Any node serves a watch from its applied state. A watch has no queue: it repeatedly reads the runs
+that changed after its revision. A slow reader therefore costs no memory, sees each run's newest
+state instead of every step, and can resume on another node.
 """
 
 from __future__ import annotations
@@ -53,13 +53,13 @@ from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
-HEARTBEAT_MS = 2_000  # of silent watches; promised at least every 5 s
-# A pause after each change that is noticed, so that those of a burst travel in one frame.
+HEARTBEAT_MS = 2_000  # on an idle watch; the API promises one at least every 5 s
+# Delay after a change, so that a burst of changes is sent in one frame.
 COALESCE_S = 0.02
-PIECE_RUNS = 10_000  # names that a watch holds at a time
+PIECE_RUNS = 10_000  # run names that a watch reads at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
-JOBS_TOLD_MAX = 100  # of those that a filter matches runs of
+JOBS_TOLD_MAX = 100  # most jobs listed in the dry run of a filter
 TIME_BASE = 2**62  # a revision from here on is a cluster time; see shards/spanning/watch.py
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
@@ -72,7 +72,7 @@ log = logging.getLogger(__name__)
 
 
 class RunService:
-    """Serves from the replica of this node; which unary calls reach it, the edge decides."""
+    """Serves from this node's replica. service/routing.py decides which unary calls reach it."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class RunService:
         replica.subscribe(self._on_changes)
 
     async def close(self) -> None:
-        """Ends watches and wide changes, so that the server can stop; others go on with them."""
+        """Ends watches and sweeps so that the server can stop. Callers resume on other nodes."""
         self._closed = True
         for watch in self._watches:
             watch.changed.set()
@@ -276,7 +276,7 @@ class RunService:
     async def _retry_downstream(
         self, request: run_pb2.RetryRunsRequest, retried: list[str], context: CallContext
     ) -> list[run_pb2.ItemResult]:
-        """Retries the runs that failed for want of these. A repeat finds those that are left."""
+        """Retries the runs that failed because they needed these. A repeat does the rest."""
         state, pace = self._replica.state, self._slices.begin()
         causes = filter(None, map(state.runs.get, retried))
         found: list[str] = []
@@ -310,7 +310,7 @@ class RunService:
         body: Callable[[tuple[str, ...]], bytes],
         context: CallContext,
     ) -> dict[str, Any]:
-        """With shards, the runs of each namespace are changed as a request of their own."""
+        """Changes the named runs. With shards, each namespace's runs form a separate request."""
         is_sharded = self._replica.state.sharding.is_sharded
         namespaces = [namespace_of(name) if is_sharded else "" for name in names]
         groups: dict[str, list[str]] = {}
@@ -329,10 +329,10 @@ class RunService:
     async def _change(
         self, key: RequestKey, names: tuple[str, ...], command: _Command, context: CallContext
     ) -> list[run_pb2.ItemResult]:
-        """Changes the runs of these names in slices, each an entry under an id of its own.
+        """Changes the named runs in batches, each one a log entry with its own request id.
 
-        The first has the caller's id, the others one that no caller can choose. If the leader is
-        lost in between, the repeat answers the slices that were done, and does the others.
+        The first batch uses the caller's id, and the others derived ids that no caller can choose.
+        After a leader change, a retry gets the stored results of applied batches and does the rest.
         """
         results: list[run_pb2.ItemResult] = []
         while (at := len(results)) < len(names):
@@ -358,7 +358,7 @@ class RunService:
         refusal: Callable[[State, str], Reason | None],
         context: CallContext,
     ) -> dict[str, Any]:
-        """What a change of these names would answer now; nothing is written."""
+        """The response that changing these runs would give now. Writes nothing."""
         await self._fresh(False, context)
         state = self._replica.state
         return _counted([_item(name, refusal(state, name)) for name in names])
@@ -370,7 +370,7 @@ class RunService:
         faults: Violations,
         context: CallContext,
     ) -> dict[str, Any]:
-        """Changes what a filter finds, or counts it."""
+        """Changes the runs that match a filter, or only counts them for `validate_only`."""
         self._check_id(request, faults)
         faults.refuse_if_any()
         await self._fresh(False, context)
@@ -405,7 +405,7 @@ class RunService:
             await self._replica.engine.read_barrier(timeout=context.timeout_s())
 
     def _shown(self, run: Run) -> run_pb2.Run:
-        """The run as it is stored, with what only the leader's memory knows of it."""
+        """Converts a run, adding its wait reason and progress from the leader's memory."""
         waits_for = self._dispatcher.explain(run) if run.state in _WAITING else ""
         progress = 0.0
         if run.state is RunState.LEASED:
@@ -442,7 +442,7 @@ class RunService:
                 self._watches.discard(watch)
 
     def _refuse_undone(self, revision: int) -> None:
-        """A restore undoes changes, which no watch from before it would hear of."""
+        """Rejects a revision from before a restore or compaction, because changes would be lost."""
         state, incarnation = self._replica.state, self._replica.engine.cluster_incarnation
         if incarnation not in ("", state.incarnation):
             raise RequestError("LEADER_NOT_READY", "the restored cluster is not ready yet; retry")
@@ -454,7 +454,7 @@ class RunService:
                 detail={"oldest_revision": str(state.restored.index)},
             )
         if 0 < revision < state.feed.dropped_revision:
-            # What was dropped may have ended, or begun, without this watch having heard of it.
+            # The watch may have missed changes to runs that have since been evicted.
             raise RequestError(
                 "REVISION_COMPACTED",
                 "changes since this revision are no longer kept; list runs, then watch from the "
@@ -463,7 +463,7 @@ class RunService:
             )
 
     async def _frames(self, watch: _Watch) -> _Frames:
-        """What has changed since the watch's revision, then what changes, for ever."""
+        """Yields the changes since the watch's revision, then follows new ones until closed."""
         clock = self._replica.clock
         existed_until = max(self._replica.state.index, watch.revision)
         caught_up = False
@@ -489,9 +489,9 @@ class RunService:
         raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another node")
 
     async def _news(self, watch: _Watch) -> _Frames:
-        """The next piece of what changed since the watch's revision, oldest change first.
+        """Yields the next batch of changes after the watch's revision, oldest first.
 
-        Moves the revision on, by one piece; sends nothing where nothing in it is wanted.
+        Advances the revision past the batch, even if no run in it matches and nothing is sent.
         """
         state = self._replica.state
         pace = self._slices.begin()
@@ -504,8 +504,8 @@ class RunService:
             if until < state.index:
                 watch.changed.set()
             return
-        watch.changed.set()  # there may be another piece
-        # Read now: while frames are sent, runs change, and come again in a later piece.
+        watch.changed.set()  # there may be another batch
+        # Read the revisions now. Runs that change while frames are sent return in a later batch.
         revisions = [state.runs[name].revision for name in piece]
         frame, page = run_pb2.WatchRunsResponse(), Page(FRAME_RUNS)
         for at, name in enumerate(piece):
@@ -515,7 +515,7 @@ class RunService:
             if run is not None and _is_wanted(state, run, watch.parent, watch.filter):
                 proto = self._shown(run)
                 if not page.takes(proto.ByteSize()):
-                    # To resume from here is safe if nothing of this revision is left to send.
+                    # Report the previous revision, because runs of this one are still unsent.
                     watch.revision = max(watch.revision, revisions[at] - 1)
                     frame.revision = watch.revision
                     yield frame
@@ -528,9 +528,9 @@ class RunService:
             yield frame
 
     async def _changed_long_ago(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
-        """As `feed.changed_after`, for what it does not know any more; and up to which revision.
+        """Like `feed.changed_after`, for a revision that is older than the feed.
 
-        All runs are gone through once, and what is found is kept for the next pieces.
+        Scans all runs once into `watch.backlog`. Also returns the revision that the scan covers.
         """
         runs = self._replica.state.runs
         if not watch.backlog:
@@ -545,7 +545,7 @@ class RunService:
         names: list[str] = []
         while watch.backlog and len(names) < PIECE_RUNS:
             revision, changed = watch.backlog.popleft()
-            for name in changed:  # what has changed again comes again, later
+            for name in changed:  # a run that has changed again is sent later
                 found = runs.get(name)
                 if found is not None and found.revision == revision:
                     names.append(name)
@@ -554,13 +554,14 @@ class RunService:
 
 @dataclass(eq=False, slots=True)
 class _Watch:
-    """One reader: what it wants, up to which revision it has been told, and that there is more."""
+    """One watch stream: its filter, the revision that it has been sent, and its wake-up event."""
 
     parent: Parent
     filter: RunFilter
     revision: int
     changed: asyncio.Event
-    # Revisions with the runs whose last change they were, oldest first, when it began far back.
+    # For a watch that began before the feed: runs by the revision of their last change, oldest
+    # first.
     backlog: deque[tuple[int, list[str]]] = field(default_factory=deque)
     backlog_until: int = 0
 
@@ -615,15 +616,15 @@ def _created_after(state: State, index: int) -> list[str]:
 
 
 def _newest_first(state: State, names: list[str], after: Position | None) -> Iterator[str]:
-    """Names of runs, newest first, from a position on; those of one instant by name, descending.
+    """Yields run names after a position, by creation time and then name, both descending.
 
-    The order is read at once, so that runs that come and go meanwhile do not disturb the walk.
+    `names` is a copy, so runs that are created or evicted meanwhile do not disturb the scan.
     """
     end = len(names)
     if after is not None:
         end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
     while end > 0:
-        # One group of runs that were made at the same instant.
+        # Find the group of runs that were created at the same time.
         time_ms = _create_time_ms(state, names[end - 1])
         start = end - 1
         while start > 0 and _create_time_ms(state, names[start - 1]) in (time_ms, None):
@@ -636,13 +637,13 @@ def _newest_first(state: State, names: list[str], after: Position | None) -> Ite
 
 
 def _create_time_ms(state: State, name: str) -> int | None:
-    """When a run was made; None for one that is gone."""
+    """When a run was created; None if it has been evicted."""
     run = state.runs.get(name)
     return None if run is None else run.create_time_ms
 
 
 def run_names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
-    """The names that a change is asked for; none where it has a filter."""
+    """The validated run names of a request; empty if it uses a filter."""
     if request.filter:
         if request.names:
             faults.add("filter", "specify either names or a filter")

@@ -1,15 +1,14 @@
-"""Sessions of workers: frames in, frames out. What they mean, the leader loops decide.
+"""One worker session's stream: reads and validates its frames, and writes the responses.
 
-    worker --Hello--> a node that does not lead --> Redirect, end
-                      the leader, confirmed by a majority --> Welcome, then frames until either ends
+A Hello to a follower gets a Redirect, which ends the stream. The leader confirms its leadership,
+sends a Welcome, and then exchanges frames until either side ends the stream.
 
-Owns the form and the pace of a session: it checks what a worker sends, answers a heartbeat only
-after a round that confirms leadership, writes reports into the log, sends something every
-second, takes a worker that was silent for five seconds for gone, and ends the session of one that
-does not read. Refuses to renew, grant or end anything itself.
+The stream answers a heartbeat only after leadership is confirmed, writes reports to the log, and
+sends a frame at least once a second. It closes the session of a worker that is silent for five
+seconds or does not read. The leader loops decide renewals, grants and expiry.
 
-With nothing to say the server sends an empty HeartbeatAck, seq 0, which acknowledges nothing: the
-heartbeats of a worker count from 1.
+The keepalive is an empty HeartbeatAck with seq 0. It acknowledges nothing, because a worker's
+heartbeats count from 1.
 """
 
 from __future__ import annotations
@@ -61,15 +60,15 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-QUIET_PULSES_MAX = 4  # pulses in a row without a frame, after which nothing is assigned
-SILENT_PULSES_MAX = 10  # the same, after which the worker is taken for gone
-SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with it
-FRAMES_MAX = 1_000  # frames that wait to be read by the worker
-UNBLOCK_AFTER_S = 1.0  # for a last frame to leave, before the call is cut off
+QUIET_PULSES_MAX = 4  # a worker that is silent for this many pulses gets no runs
+SILENT_PULSES_MAX = 10  # after this many silent pulses, its session is closed
+SHARED_BYTES_MAX = 256 * 1024  # no more frames are added to a combined frame of this size
+FRAMES_MAX = 1_000  # most unsent frames; above this, the session is closed
+UNBLOCK_AFTER_S = 1.0  # time to send the last frames before the call is cancelled
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
-REPORTS_ADVISED = 500  # of them; each frame is one operation of the log
-BATCHES_IN_FLIGHT_MAX = 64  # Completions frames of one worker that are on their way into the log
+REPORTS_ADVISED = 500  # reports per frame, advised to workers; a frame is one log operation
+BATCHES_IN_FLIGHT_MAX = 64  # most Completions frames of one worker that are not yet applied
 
 log = logging.getLogger(__name__)
 
@@ -89,7 +88,7 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
-        self._reads_groups = self._reads_columns = False  # the worker, as its Hello says
+        self._reads_groups = self._reads_columns = False  # as declared in the Hello
         self._reads_confirmations = False
         self._shards: dict[int, Shard] = {}  # as last sent
         self._handler = asyncio.current_task()
@@ -99,7 +98,7 @@ class SessionStream:
         self._ended = False
         self._refusal: RequestError | None = None
         self._silent_pulses = 0
-        self._reads = True  # else the frames of the worker wait for a report to be written
+        self._reads = True  # False while reading waits for reports to be applied
         self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
         self._report_tasks: set[asyncio.Task[None]] = set()
         self._checkpoints = Checkpoints(
@@ -125,7 +124,7 @@ class SessionStream:
             await self._write()
         except asyncio.CancelledError:
             if not self._was_cut or self._handler is None:
-                raise  # the worker went, or the server is stopping
+                raise  # the worker disconnected, or the server is stopping
             self._handler.uncancel()
             self._refusal = RequestError("OVERLOADED", "the worker is not reading its stream")
         finally:
@@ -156,7 +155,7 @@ class SessionStream:
     def _name(self) -> str:
         return "?" if self._session is None else self._session.worker_id
 
-    # -- out ---------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     async def _write(self) -> None:
         while True:
@@ -173,9 +172,9 @@ class SessionStream:
             await self._wake.wait()
 
     def _next_frame(self) -> tuple[_Frame, int]:
-        """The frame that has waited longest, and what follows it if the worker reads several.
+        """The oldest queued frame, combined with later ones if the worker supports that.
 
-        One entry of the log often is what answers a worker's reports and gives it runs.
+        One log entry often both acknowledges a worker's reports and grants it new runs.
         """
         first, size_bytes = self._outgoing.popleft()
         if not (self._outgoing and self._reads_groups and _may_share(first)):
@@ -216,7 +215,7 @@ class SessionStream:
         self._send(_Frame(heartbeat_ack=ack), may_wait=not urgent)
 
     def _end(self, refusal: RequestError | None = None) -> None:
-        """Lets go of the session once what waits has been sent, or soon if nobody reads it."""
+        """Ends the session once its queued frames are sent, or after `UNBLOCK_AFTER_S`."""
         if self._ended:
             return
         self._ended = True
@@ -227,7 +226,7 @@ class SessionStream:
         self._cut_off = loop.call_later(UNBLOCK_AFTER_S, self._cut)
 
     def _cut(self) -> None:
-        """A handler that still writes by now waits for a worker that does not read."""
+        """Cancels a handler that is blocked in a write because the worker does not read."""
         log.info("worker %s is not reading its stream; closing its session", self._name())
         if self._handler is not None:
             self._was_cut = True
@@ -238,11 +237,10 @@ class SessionStream:
             self.acknowledge(worker_pb2.HeartbeatAck(), urgent=True)
 
     def pulse(self) -> None:
-        """Notices a silent worker.
+        """Detects a silent worker.
 
-        Silence is counted in pulses, not on a clock: after this node was frozen, one pulse passes
-        before the frames that came meanwhile are read, not all of them at once. While this side
-        does not read, the worker is not silent, whatever it sends.
+        Silence is counted in pulses instead of elapsed time, so a freeze of this node counts as one
+        pulse before the waiting frames are read. Pulses do not count while reading is suspended.
         """
         if self._ended or self._session is None or not self._reads:
             return
@@ -256,7 +254,7 @@ class SessionStream:
             self._session.quiet = True
 
     def _follow_shards(self, session: Session, *, send: bool = True) -> None:
-        """Sends the list of shards, and from the first one on reports the backlog."""
+        """Sends the list of shards. The first list also starts the reports of backlog."""
         is_first, self._shards = not self._shards, dict(self._service.replica.state.sharding.shards)
         if session.reads_shards and self._shards:
             if send:
@@ -313,10 +311,10 @@ class SessionStream:
         log.info("worker %s opened a newer session", self._name())
         self._end()
 
-    # -- in ----------------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     async def _read(self) -> None:
-        """Takes in the worker's frames until it has no more, or breaks a rule."""
+        """Reads the worker's frames until the stream ends or the worker violates the protocol."""
         try:
             frames = aiter(self._requests)
             try:
@@ -360,7 +358,7 @@ class SessionStream:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         if hello.incarnation not in ("", service.replica.state.incarnation):
-            # What it holds is of the cluster as it was before a restore: all of it is over.
+            # Its leases date from before a restore, so all of them are void.
             log.warning(
                 "worker %s last connected to another cluster incarnation; discarding its leases",
                 hello.worker_id,
@@ -389,7 +387,7 @@ class SessionStream:
     def _undelivered(self, hello: worker_pb2.Hello) -> list[Release]:
         """Releases for the leases of this worker process that it cannot have started.
 
-        Such an assignment was lost on its way, often with the leader that sent it. Waiting for it
+        Such an assignment was lost in transit, often with the leader that sent it. Waiting for it
         to expire would cost time, and an attempt that was never made.
         """
         named = {(lease.run, lease.fencing_token) for lease in hello.held}
@@ -401,7 +399,7 @@ class SessionStream:
         ]
 
     def _welcome(self, hello: worker_pb2.Hello, spoken_for: list[bool]) -> worker_pb2.Welcome:
-        """Sorts the leases that the worker holds; those it spoke for may have ended since."""
+        """Lists the worker's leases as kept or lost. A renewed one may have ended since."""
         replica = self._service.replica
         welcome = worker_pb2.Welcome(
             node_id=replica.engine.node_id,
@@ -468,7 +466,7 @@ class SessionStream:
     # -- reports -----------------------------------------------------------------------------------
 
     async def _write_to_log(self, completions: worker_pb2.Completions) -> None:
-        """Has reports of the worker written into the log, not too many frames at once."""
+        """Starts to propose a frame's reports, first waiting if too many frames are in flight."""
         self._reads = False
         await self._reports.acquire()
         self._reads = True
@@ -525,10 +523,10 @@ class SessionStream:
             self.fail(error, "reports")
 
     async def _propose_reports(self, commands: Sequence[Command | Group]) -> list[Result]:
-        """Proposes until there is an answer: a report's token makes repeating it harmless.
+        """Retries until the outcome is known. A report's fencing token makes that safe.
 
-        Nothing is acknowledged while its outcome is open. When this node no longer leads the
-        session ends, this task with it, and the worker sends its reports to the next leader.
+        Nothing is acknowledged before then. If this node stops leading, the session and this task
+        end, and the worker sends its reports to the next leader.
         """
         replica, leases = self._service.replica, self._service.leases
         releases = [command for command in commands if isinstance(command, Release)]
@@ -548,14 +546,14 @@ class SessionStream:
                     )
                     await asyncio.sleep(RETRY_S)
         except BaseException:
-            # A sealed lease is renewed by nobody, so its end must not go with the session.
+            # Sealed leases cannot be renewed, so release them even though the session is ending.
             if releases and self._service.dispatcher.started:
                 leases.end_soon(releases)
             raise
 
 
 def _may_share(frame: _Frame) -> bool:
-    """Whether a frame may travel with others: the first and the last of a session go alone."""
+    """Whether a frame may be combined with others. Welcome and Redirect are sent alone."""
     return not (frame.HasField("welcome") or frame.HasField("redirect"))
 
 
@@ -564,7 +562,7 @@ def _named(lease: worker_pb2.Lease) -> tuple[str, int]:
 
 
 def _check_checkpoints(frame: worker_pb2.Checkpoints) -> None:
-    """Raises RequestError for a frame that no worker library sends."""
+    """Raises RequestError if a frame of checkpoints is malformed or too large."""
     check_items(frame.items, "checkpoints.items", most=BATCH_MAX)
     for item in frame.items:
         if len(item.data) > CHECKPOINT_BYTES_MAX:

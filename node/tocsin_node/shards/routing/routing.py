@@ -198,7 +198,7 @@ class Routing:
     async def _for_outsider(
         self, namespace: str, method: Method, request: Message, context: CallContext
     ) -> Message | bytes:
-        """This shard checks the roles first. An owner that is down would reveal the namespace."""
+        """Checks roles in this shard first, because an owner that is down reveals the namespace."""
         try:
             return await self._call(self.shard_id, method, request, context)
         except RequestError as error:
