@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Wide:
+class SweepRequest:
     """A request to cancel or retry all runs that match a filter."""
 
     retry: bool  # False means cancel
@@ -70,7 +70,9 @@ class Sweeps:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def change(self, key: RequestKey, wide: Wide, *, holder: str, timeout: float) -> Sweep:
+    async def change(
+        self, key: RequestKey, sweep: SweepRequest, *, holder: str, timeout: float
+    ) -> Sweep:
         """Starts or joins a sweep. Returns its result, or its progress if it takes long.
 
         The caller must have passed a read barrier.
@@ -87,7 +89,7 @@ class Sweeps:
             held = ExitStack()
             held.enter_context(self._limit.hold(holder))
             task = spawn(
-                self._sweep(key, wide),
+                self._sweep(key, sweep),
                 f"bulk operation {request_id}",
                 expected=(RaftError, Refused, RequestError),
             )
@@ -103,7 +105,7 @@ class Sweeps:
         return task.result() if done else self._so_far(key)
 
     async def change_arrived(
-        self, key: RequestKey, wide: Wide, swept: Sweep, *, holder: str, timeout: float
+        self, key: RequestKey, sweep: SweepRequest, swept: Sweep, *, holder: str, timeout: float
     ) -> Sweep:
         """After a finished request, also changes the runs that have since moved to this shard.
 
@@ -115,42 +117,42 @@ class Sweeps:
             return swept
 
         def existed(run: Run, spec: JobSpec) -> bool:
-            time_ms = run.end_time_ms if wide.retry else run.create_time_ms
+            time_ms = run.end_time_ms if sweep.retry else run.create_time_ms
             return time_ms is not None and time_ms <= known.time_ms
 
-        earlier = replace(wide.filter, tests=(existed, *wide.filter.tests))
+        earlier = replace(sweep.filter, tests=(existed, *sweep.filter.tests))
         has_arrived = arrival.step is ArrivalStep.ACTIVE
         again = structs.replace(key, id=f"{key.id}.{arrival.epoch}.{has_arrived:d}")
         more = await self.change(
-            again, replace(wide, filter=earlier), holder=holder, timeout=timeout
+            again, replace(sweep, filter=earlier), holder=holder, timeout=timeout
         )
         count = more.changed_count
         return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 
-    async def count(self, wide: Wide) -> Counter[str]:
+    async def count(self, sweep: SweepRequest) -> Counter[str]:
         """Counts the runs that a request would change, by job."""
         index = self._replica.state.index + 1
-        return Counter(name.rpartition("/")[0] for name in await self._matching(wide, index))
+        return Counter(name.rpartition("/")[0] for name in await self._matching(sweep, index))
 
-    async def _sweep(self, key: RequestKey, wide: Wide) -> Sweep:
+    async def _sweep(self, key: RequestKey, sweep: SweepRequest) -> Sweep:
         known = self._replica.state.requests.find(key)
         index = self._replica.state.index + 1 if known is None else known.index
-        names = [] if self._so_far(key).done else await self._matching(wide, index)
+        names = [] if self._so_far(key).done else await self._matching(sweep, index)
         at = 0
         while True:
             part = tuple(names[at : at + SLICE_RUNS])
-            if not wide.retry:
+            if not sweep.retry:
                 part = splitting.cancellable(self._replica.state, part)
             at += len(part)
             is_last = at >= len(names)
             command = SweepRuns(
                 key,
-                wide.retry,
+                sweep.retry,
                 part,
-                wide.reason,
+                sweep.reason,
                 last=is_last,
-                current_definition=wide.current_definition,
-                ignore_needs=wide.ignore_needs,
+                current_definition=sweep.current_definition,
+                ignore_needs=sweep.ignore_needs,
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)
@@ -159,32 +161,32 @@ class Sweeps:
             if swept.done or is_last:
                 return swept
 
-    async def _matching(self, wide: Wide, index: int) -> list[str]:
+    async def _matching(self, sweep: SweepRequest, index: int) -> list[str]:
         """The names of the runs that a request has yet to change, oldest first."""
         state, found, pace = self._replica.state, list[str](), self._slices.begin()
-        names = self._candidates(wide)
+        names = self._candidates(sweep)
         while part := list(islice(names, LOOK_EVERY)):
             for name in part:
                 run = state.runs.get(name)
-                if run is not None and self._is_wanted(run, wide, index):
+                if run is not None and self._is_wanted(run, sweep, index):
                     found.append(name)
             await pace.look()
         return found
 
-    def _candidates(self, wide: Wide) -> Iterator[str]:
+    def _candidates(self, sweep: SweepRequest) -> Iterator[str]:
         state = self._replica.state
-        if wide.parent.job:
-            return iter(runs_of_job(state, wide.parent.job, wide.filter))
-        if wide.retry:
+        if sweep.parent.job:
+            return iter(runs_of_job(state, sweep.parent.job, sweep.filter))
+        if sweep.retry:
             return iter(list(chain.from_iterable(state.finished.pieces())))
         return iter([*state.families.started, *state.unfinished()])
 
-    def _is_wanted(self, run: Run, wide: Wide, index: int) -> bool:
+    def _is_wanted(self, run: Run, sweep: SweepRequest, index: int) -> bool:
         state = self._replica.state
         return (
-            wide.parent.holds(run.job)
-            and core_runs.concerns(state, run, retry=wide.retry, index=index)
-            and wide.filter.matches(run, state.spec_of(run))
+            sweep.parent.holds(run.job)
+            and core_runs.concerns(state, run, retry=sweep.retry, index=index)
+            and sweep.filter.matches(run, state.spec_of(run))
         )
 
     def _so_far(self, key: RequestKey) -> Sweep:

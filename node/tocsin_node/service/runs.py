@@ -47,7 +47,7 @@ from tocsin_node.service._pages import (
     encode_token,
 )
 from tocsin_node.service._run_order import RunOrder
-from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
+from tocsin_node.service._sweeps import SLICE_RUNS, SweepRequest, Sweeps
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
@@ -59,7 +59,7 @@ COALESCE_S = 0.02
 PIECE_RUNS = 10_000  # run names that a watch reads at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
-JOBS_TOLD_MAX = 100  # most jobs listed in the dry run of a filter
+JOBS_LISTED_MAX = 100  # most jobs listed in the dry run of a filter
 TIME_BASE = 2**62  # a revision from here on is a cluster time; see shards/spanning/watch.py
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
@@ -207,8 +207,8 @@ class RunService:
                     context,
                 )
             )
-        wide = _wide(request, context.caller, faults, retry=False, reason=reason)
-        return run_pb2.CancelRunsResponse(**await self._sweep(request, wide, faults, context))
+        sweep = _sweep_request(request, context.caller, faults, retry=False, reason=reason)
+        return run_pb2.CancelRunsResponse(**await self._sweep(request, sweep, faults, context))
 
     async def RetryRuns(  # noqa: N802
         self, request: run_pb2.RetryRunsRequest, context: CallContext
@@ -246,11 +246,11 @@ class RunService:
             if request.downstream:
                 response.downstream.extend(await self._retry_downstream(request, retried, context))
             return response
-        wide = _wide(request, context.caller, faults, retry=True)
-        wide = dataclasses.replace(
-            wide, current_definition=current, ignore_needs=request.ignore_needs
+        sweep = _sweep_request(request, context.caller, faults, retry=True)
+        sweep = dataclasses.replace(
+            sweep, current_definition=current, ignore_needs=request.ignore_needs
         )
-        return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, faults, context))
+        return run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
 
     async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> None:
         """Raises REQUEST_ID_REUSED if this shard knows the id from another request.
@@ -366,7 +366,7 @@ class RunService:
     async def _sweep(
         self,
         request: _ChangeRequest,
-        wide: Wide,
+        sweep: SweepRequest,
         faults: Violations,
         context: CallContext,
     ) -> dict[str, Any]:
@@ -375,8 +375,8 @@ class RunService:
         faults.refuse_if_any()
         await self._fresh(False, context)
         if request.validate_only:
-            by_job = await self._sweeps.count(wide)
-            most = sorted(by_job.items(), key=lambda item: (-item[1], item[0]))[:JOBS_TOLD_MAX]
+            by_job = await self._sweeps.count(sweep)
+            most = sorted(by_job.items(), key=lambda item: (-item[1], item[0]))[:JOBS_LISTED_MAX]
             return {
                 "matched_count": by_job.total(),
                 "matched_jobs": [
@@ -385,13 +385,13 @@ class RunService:
             }
         if request.parent and self._replica.state.sharding.is_sharded:
             await self.check_sweep_id(request, context)
-        body = _sweep_digest(request, wide.reason)
+        body = _sweep_digest(request, sweep.reason)
         key = self._key(context, request.request_id, body, namespace_of(request.parent))
-        whose = holder(context.caller, wide.parent.namespace)
-        swept = await self._sweeps.change(key, wide, holder=whose, timeout=context.timeout_s())
+        whose = holder(context.caller, sweep.parent.namespace)
+        swept = await self._sweeps.change(key, sweep, holder=whose, timeout=context.timeout_s())
         if swept.done and not request.parent:
             swept = await self._sweeps.change_arrived(
-                key, wide, swept, holder=whose, timeout=context.timeout_s()
+                key, sweep, swept, holder=whose, timeout=context.timeout_s()
             )
         return {
             "matched_count": swept.matched_count,
@@ -470,7 +470,7 @@ class RunService:
         sent_ms = clock.elapsed_ms()
         while not self._closed:
             watch.changed.clear()
-            async for frame in self._news(watch):
+            async for frame in self._next_changes(watch):
                 yield frame
                 sent_ms = clock.elapsed_ms()
             silent_ms = clock.elapsed_ms() - sent_ms
@@ -488,7 +488,7 @@ class RunService:
                 await asyncio.sleep(COALESCE_S)
         raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another node")
 
-    async def _news(self, watch: _Watch) -> _Frames:
+    async def _next_changes(self, watch: _Watch) -> _Frames:
         """Yields the next batch of changes after the watch's revision, oldest first.
 
         Advances the revision past the batch, even if no run in it matches and nothing is sent.
@@ -498,7 +498,7 @@ class RunService:
         until = state.index
         piece = state.feed.changed_after(watch.revision, PIECE_RUNS)
         if piece is None:
-            piece, until = await self._changed_long_ago(watch, pace)
+            piece, until = await self._changed_before_feed(watch, pace)
         if not piece:
             watch.revision = max(watch.revision, until)
             if until < state.index:
@@ -527,7 +527,7 @@ class RunService:
             frame.revision = watch.revision
             yield frame
 
-    async def _changed_long_ago(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
+    async def _changed_before_feed(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
         """Like `feed.changed_after`, for a revision that is older than the feed.
 
         Scans all runs once into `watch.backlog`. Also returns the revision that the scan covers.
@@ -661,11 +661,11 @@ def run_names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
     )
 
 
-def _wide(
+def _sweep_request(
     request: _ChangeRequest, caller: Caller, faults: Violations, *, retry: bool, reason: str = ""
-) -> Wide:
+) -> SweepRequest:
     parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-    return Wide(
+    return SweepRequest(
         retry, caller.narrow(parent, Role.OPERATOR), run_filter(request.filter, faults), reason
     )
 

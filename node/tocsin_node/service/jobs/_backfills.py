@@ -73,7 +73,7 @@ class Backfills(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(False, context)
         if (index := self._repeated(key)) is not None:
-            return job_pb2.BackfillJobResponse(backfill=self._told(index, context.caller))
+            return job_pb2.BackfillJobResponse(backfill=self._progress(index, context.caller))
         job = self._replica.state.job(name)
         if job is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
@@ -97,7 +97,7 @@ class Backfills(ServiceBase):
             key, name, job.uid, from_ms, to_ms, at_once, total, again, rerun
         )
         change = await self._begin(begin, context)
-        return job_pb2.BackfillJobResponse(backfill=self._told(change, context.caller))
+        return job_pb2.BackfillJobResponse(backfill=self._progress(change, context.caller))
 
     async def _plan(
         self, job: Job, times: list[int], plan: downstream.Plan, context: CallContext
@@ -195,9 +195,9 @@ class Backfills(ServiceBase):
         if self._replica.state.job(name) is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
         change = rules.of_job(self._replica.state, name, over=True)
-        return None if change is None else self._told(change.id, caller)
+        return None if change is None else self._progress(change.id, caller)
 
-    def _told(self, id_: int, caller: Caller) -> job_pb2.Backfill:
+    def _progress(self, id_: int, caller: Caller) -> job_pb2.Backfill:
         change = self._replica.state.wide.get(id_)
         if change is None:  # it ended long ago, and its record was evicted
             return job_pb2.Backfill(id=id_)

@@ -27,7 +27,7 @@ def drain_deadline_ms(request: worker_pb2.DrainWorkerRequest, faults: Violations
     return duration_ms(request.deadline, "deadline", faults, least=0, most=DEADLINE_MS_MAX)
 
 
-def said_deadline_ms(frame: worker_pb2.Drain) -> int | None:
+def reported_deadline_ms(frame: worker_pb2.Drain) -> int | None:
     """The deadline that a worker reports. It is only compared, so it needs no validation."""
     if not frame.HasField("deadline"):
         return None

@@ -39,7 +39,7 @@ from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
 from tocsin_node.service.workers._drains import (
     drain_frame,
-    said_deadline_ms,
+    reported_deadline_ms,
 )
 from tocsin_node.service.workers._hello import (
     HELD_MAX,
@@ -363,9 +363,9 @@ class SessionStream:
                 "worker %s last connected to another cluster incarnation; discarding its leases",
                 hello.worker_id,
             )
-            spoken_for = [False] * len(hello.held)
+            renewals = [False] * len(hello.held)
         else:
-            spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
+            renewals = service.leases.renew(map(_named, hello.held), hello.instance_id)
         host_refusal = ""
         if session.host:
             host_refusal = await _hosts.join(service.replica, session, caller.name)
@@ -376,7 +376,7 @@ class SessionStream:
             return []
         self._reads_confirmations = hello.reads_confirmations
         self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
-        welcome = self._welcome(hello, spoken_for)
+        welcome = self._welcome(hello, renewals)
         welcome.host_refusal = host_refusal
         self._send(_Frame(welcome=welcome))
         self._session = session
@@ -398,7 +398,7 @@ class SessionStream:
             if (run, token) not in named and token > hello.forgotten_token
         ]
 
-    def _welcome(self, hello: worker_pb2.Hello, spoken_for: list[bool]) -> worker_pb2.Welcome:
+    def _welcome(self, hello: worker_pb2.Hello, renewals: list[bool]) -> worker_pb2.Welcome:
         """Lists the worker's leases as kept or lost. A renewed one may have ended since."""
         replica = self._service.replica
         welcome = worker_pb2.Welcome(
@@ -417,7 +417,7 @@ class SessionStream:
         heartbeat_ms = leases.default_ms // leases.heartbeats_per_lease
         heartbeat_ms = max(HEARTBEAT_MS_MIN, min(heartbeat_ms, HEARTBEAT_MS_MAX))
         welcome.heartbeat_interval.FromMilliseconds(heartbeat_ms)
-        for lease, renewed in zip(hello.held, spoken_for, strict=True):
+        for lease, renewed in zip(hello.held, renewals, strict=True):
             if not renewed or not self._holds(lease, hello.instance_id):
                 welcome.lost.append(lease)
                 continue
@@ -449,7 +449,7 @@ class SessionStream:
             _check_checkpoints(frame.checkpoints)
             self._checkpoints.take(frame.checkpoints)
         elif kind == "drain":
-            self._service.dispatcher.sessions.drain(session, said_deadline_ms(frame.drain))
+            self._service.dispatcher.sessions.drain(session, reported_deadline_ms(frame.drain))
         else:
             allowed = "credit, heartbeat, completions, checkpoints or drain after hello"
             raise refuse_field("msg", kind, allowed)

@@ -14,7 +14,7 @@ from tocsin.v1 import job_pb2, overview_pb2, queue_pb2, run_pb2, usage_pb2, work
 from tocsin_node.planning.forecast import MINUTE_MS
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.overview import _forecast, _summary
-from tocsin_node.service.runs import JOBS_TOLD_MAX
+from tocsin_node.service.runs import JOBS_LISTED_MAX
 from tocsin_node.service.stalls import kinds, survey
 
 _M = TypeVar("_M", bound=Message)
@@ -59,7 +59,7 @@ def swept(responses: list[Any]) -> Message:
     merged: run_pb2.CancelRunsResponse = _summed(responses, "matched_count", "changed_count")
     merged.in_progress = any(each.in_progress for each in responses)
     jobs = sorted(_all(responses, "matched_jobs"), key=lambda job: (-job.run_count, job.job))
-    _set(merged.matched_jobs, jobs, JOBS_TOLD_MAX)
+    _set(merged.matched_jobs, jobs, JOBS_LISTED_MAX)
     return merged
 
 
