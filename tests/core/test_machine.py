@@ -30,7 +30,7 @@ from tocsin_node.core.store import ledger as ledger_module
 from tocsin_node.core.store import requests
 from tocsin_node.core.store import state as state_module
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 
 FIRST = f"{NAME}/20270115T080010Z"  # the occurrence ten seconds after T0
 SECOND = f"{NAME}/20270115T080020Z"
@@ -1069,7 +1069,7 @@ def test_the_ledger_of_one_job_has_a_bounded_number_of_ranges_and_says_from_when
     ledger = m.state.ledger[NAME]
     assert len(ledger.ranges) == 10
     assert ledger.floor_ms == ledger.ranges[0].from_ms - 10_000
-    *_, found = audit(open_book(m.state, NAME))
+    *_, found = audit(copy_history(m.state, NAME))
     assert found.faults == []
     assert found.after_ms == ledger.floor_ms, "what is gone is not called a fault"
     assert snapshot(restore(snapshot(m.state))) == snapshot(m.state)

@@ -11,7 +11,7 @@ from tests.support.leader import T0_MS, Node, until, virtual
 from tocsin import Context, Cron, Every, Job, OverlapPolicy, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core.model import Outcome, Overlap
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 from tocsin_node.raft.engine import NotLeader
 
 START = datetime(2026, 11, 29, 7, 0, tzinfo=UTC)
@@ -106,7 +106,7 @@ async def test_a_slow_disk_makes_fires_late_and_loses_none() -> None:
             await asyncio.sleep(6)
         await asyncio.sleep(6)  # 66 s in all
         for name in jobs:
-            book = open_book(node.state, name)
+            book = copy_history(node.state, name)
             assert {each.outcome for each in book.ranges} <= {Outcome.RUN, Outcome.COALESCED}
             *_, found = audit(book)
             assert (found.occurrence_count, found.fault_count) == (13, 0)

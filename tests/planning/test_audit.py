@@ -22,7 +22,7 @@ from tocsin_node.core.store.history import begin_ledger
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.ledger import SPANS_MAX
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
+from tocsin_node.planning.audit import Audit, FaultKind, audit, copy_history
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def m() -> Machine:
 
 
 def audited(m: Machine, **bounds: int) -> Audit:
-    *_, found = audit(open_book(m.state, NAME), **bounds)
+    *_, found = audit(copy_history(m.state, NAME), **bounds)
     return found
 
 

@@ -27,7 +27,7 @@ from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import bulk
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.planning.audit import Audit, audit, open_book
+from tocsin_node.planning.audit import Audit, audit, copy_history
 from tocsin_node.planning.backfill import candidates, piece
 from tocsin_node.planning.explain import explain
 
@@ -38,7 +38,7 @@ def m() -> Machine:
 
 
 def audited(m: Machine) -> Audit:
-    *_, found = audit(open_book(m.state, NAME))
+    *_, found = audit(copy_history(m.state, NAME))
     return found
 
 

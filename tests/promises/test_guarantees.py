@@ -32,7 +32,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.model import RunState as CoreState
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import capture, restore_chunks
-from tocsin_node.planning.audit import FaultKind, audit, open_book
+from tocsin_node.planning.audit import FaultKind, audit, copy_history
 from tocsin_node.planning.explain import explain
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
@@ -292,15 +292,15 @@ def test_the_audit_finds_every_nominal_time_that_is_missing_or_doubled(m: Machin
     for _ in range(6):
         m.due()
         m.succeed(m.runs()[-1].name, m.grant(m.runs()[-1].name))
-    *_, before = audit(open_book(m.state, NAME))
+    *_, before = audit(copy_history(m.state, NAME))
     assert (before.fault_count, before.occurrence_count) == (0, 6)
     ledger = m.state.ledger[NAME]
     (whole,) = ledger.ranges
     ledger.fill([])
-    *_, missing = audit(open_book(m.state, NAME))
+    *_, missing = audit(copy_history(m.state, NAME))
     assert [(fault.kind, fault.count) for fault in missing.faults] == [(FaultKind.HOLE, 6)]
     ledger.fill([whole, whole])
-    *_, doubled = audit(open_book(m.state, NAME))
+    *_, doubled = audit(copy_history(m.state, NAME))
     assert FaultKind.REPEATED in {fault.kind for fault in doubled.faults}
 
 
@@ -515,6 +515,6 @@ async def test_after_a_calendar_has_changed_no_job_fires_by_the_old_one() -> Non
             for kept in node.state.ledger[job.name].ranges
         ]
         assert outcomes[:2] == [(10_000, 10_000, ""), (20_000, 40_000, "excluded")], job.name
-        *_, found = audit(open_book(node.state, job.name))
+        *_, found = audit(copy_history(node.state, job.name))
         assert found.faults == []
     await node.stop()

@@ -24,7 +24,7 @@ from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.core.rules.zones import with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import FaultKind, audit, open_book
+from tocsin_node.planning.audit import FaultKind, audit, copy_history
 from tocsin_node.schedule import keep_rules
 
 ZONE = "Europe/Berlin"
@@ -155,11 +155,11 @@ def test_an_audit_holds_what_was_decided_before_an_update_of_tzdata_to_the_rules
     cluster.reach()
     cluster.now("05 05:00")
     cluster.fire()
-    *_, found = audit(open_book(cluster.state, JOB))
+    *_, found = audit(copy_history(cluster.state, JOB))
     assert (found.occurrence_count, found.faults) == (5, [])
     # An outcome that fits the new rules alone is found: here the first day's is moved.
     ledger = cluster.state.ledger[JOB]
     first, *others = ledger.ranges
     ledger.fill([replace(first, from_ms=first.from_ms - 3 * 3_600_000), *others])
-    *_, found = audit(open_book(cluster.state, JOB))
+    *_, found = audit(copy_history(cluster.state, JOB))
     assert FaultKind.EXTRA in {fault.kind for fault in found.faults}

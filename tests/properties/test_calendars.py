@@ -36,7 +36,7 @@ from tocsin_node.core.rules import bulk
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 from tocsin_node.planning.exclusions import EXCLUDED
 from tocsin_node.schedule import Timetable, exclusion_of
 
@@ -289,7 +289,7 @@ class Life:
         assert set(kept) == set(named), f"seed {self.seed}"
         for name, job in self.state.jobs.items():
             self.check_outcomes(job, self.eras[name])
-            *_, found = audit(open_book(self.state, name))
+            *_, found = audit(copy_history(self.state, name))
             assert found.faults == [], f"seed {self.seed}: {name}: {found.faults}"
 
     def check_outcomes(self, job: Job, eras: list[Era]) -> None:

@@ -34,7 +34,7 @@ from tocsin_node.core.rules.zones import with_rules
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 from tocsin_node.schedule import keep_rules, parse_cron
 
 START_S = 1_780_012_800  # midnight of a Friday, UTC
@@ -354,7 +354,7 @@ class History:
             for run in self.state.runs.values():
                 if run.nominal_time_ms is not None and run.nominal_time_ms // 1_000 in late:
                     assert run.cause is Cause.MISFIRE, f"{run.name} is not late"
-        *_, found = audit(open_book(self.state, "default/j"))
+        *_, found = audit(copy_history(self.state, "default/j"))
         assert not found.faults, found.faults[0].message
         return Counter(times=len(wanted), late=len(late), changes=len(self.state.wide))
 

@@ -47,7 +47,7 @@ from tocsin_node.core.rules.runs import DEADLINE, LAPSED
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 from tocsin_node.schedule import Timetable
 
 START_MS = 1_780_000_000_000
@@ -865,7 +865,7 @@ class World:
         for job in self.state.jobs.values():
             if job.deleted:
                 continue
-            *_, found = audit(open_book(self.state, job.name))
+            *_, found = audit(copy_history(self.state, job.name))
             assert found.faults == [], f"{job.name}: {found.faults}"
             known_ms = [ms for ms in self.expected_times(job) if ms > found.after_ms]
             assert found.occurrence_count == len(known_ms), job.name

@@ -25,7 +25,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.transfer import exporting, installing, purging
-from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.audit import audit, copy_history
 
 COUNT = 10 * int(os.environ.get("TOCSIN_HISTORIES", "1"))
 SEEDS = [int(os.environ["TOCSIN_SEED"])] if "TOCSIN_SEED" in os.environ else list(range(COUNT))
@@ -195,7 +195,7 @@ def test_calendars_and_their_versions_continue_on_another_shard(seed):
         life.step()
     for name, job in life.state.jobs.items():
         life.check_outcomes(job, life.eras[name])
-        assert list(audit(open_book(life.state, name)))[-1].faults == []
+        assert list(audit(copy_history(life.state, name)))[-1].faults == []
 
 
 @pytest.mark.parametrize("seed", SEEDS[:4])

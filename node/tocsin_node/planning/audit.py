@@ -85,7 +85,7 @@ class Audit:
 
 
 @dataclass(frozen=True, slots=True)
-class Book:
+class JobHistory:
     """A copy of one job's ledger and definitions, which stays valid while the state changes."""
 
     job: Job
@@ -101,7 +101,7 @@ class Book:
         return exclusion_of(calendars) if calendars else None
 
 
-def open_book(state: State, name: str) -> Book:
+def copy_history(state: State, name: str) -> JobHistory:
     """Copies a job's history from the state."""
     job, ledger = state.jobs[name], state.ledger[name]
     spans = (*ledger.spans, Span(job.version, job.version_mark_time_ms, job.mark_time_ms))
@@ -110,21 +110,21 @@ def open_book(state: State, name: str) -> Book:
     floor_ms = ledger.floor_ms if is_first else max(ledger.floor_ms, spans[0].from_ms)
     specs = {span.version: state.definition(name, span.version) for span in spans}
     calendars = {version: state.calendars_of(spec) for version, spec in specs.items()}
-    return Book(job, floor_ms, ledger.ranges, spans, specs, calendars)
+    return JobHistory(job, floor_ms, ledger.ranges, spans, specs, calendars)
 
 
-def span_of(book: Book, time_ms: int) -> Span | None:
+def span_of(history: JobHistory, time_ms: int) -> Span | None:
     """The span of the version in effect at a time; None below the floor or after the mark."""
-    if not book.floor_ms < time_ms <= book.job.mark_time_ms:
+    if not history.floor_ms < time_ms <= history.job.mark_time_ms:
         return None
-    for span in book.spans:
+    for span in history.spans:
         if time_ms <= span.until_ms:
             return span
     return None
 
 
 def audit(
-    book: Book,
+    history: JobHistory,
     *,
     after_ms: int | None = None,
     until_ms: int | None = None,
@@ -142,13 +142,15 @@ def audit(
         The same Audit after each nominal time and each range, so that the caller can pause. It is
             complete when the iterator ends.
     """
-    after_ms = book.floor_ms if after_ms is None else max(after_ms, book.floor_ms)
-    until_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
+    after_ms = history.floor_ms if after_ms is None else max(after_ms, history.floor_ms)
+    until_ms = (
+        history.job.mark_time_ms if until_ms is None else min(until_ms, history.job.mark_time_ms)
+    )
     found = Audit(after_ms, max(after_ms, until_ms))
     yield found
-    times = _Times(book, after_ms, until_ms, most)
+    times = _Times(history, after_ms, until_ms, most)
     last_to_ms = after_ms
-    for kept in book.ranges:
+    for kept in history.ranges:
         if kept.to_ms <= after_ms:
             continue
         if last_to_ms > after_ms and kept.from_ms <= min(last_to_ms, found.through_ms):
@@ -225,14 +227,14 @@ def _take(
 class _Times:
     """A cursor over the nominal times in (after_ms, until_ms], by the version then in effect."""
 
-    def __init__(self, book: Book, after_ms: int, until_ms: int, most: int | None) -> None:
+    def __init__(self, history: JobHistory, after_ms: int, until_ms: int, most: int | None) -> None:
         self._walk = chain.from_iterable(
-            ((time_ms, span.version) for time_ms in times_of(book, span, after_ms, until_ms))
-            for span in book.spans
+            ((time_ms, span.version) for time_ms in times_of(history, span, after_ms, until_ms))
+            for span in history.spans
             if span.until_ms > after_ms
         )
         self._left = most
-        self._book = book
+        self._history = history
         self.next_ms: int | None
         self.next_ms, self.version = next(self._walk, (None, 0))
 
@@ -241,11 +243,11 @@ class _Times:
 
         An excluded time may also be recorded as skipped by a pause or `max_runs`.
         """
-        exclusion = self._book.exclusion(version)
+        exclusion = self._history.exclusion(version)
         said = kept.outcome is Outcome.SKIPPED and kept.reason == EXCLUDED
         if exclusion is None or not exclusion.excluded(time_ms // SECOND_MS):
             return not said
-        if self._book.specs[version].on_excluded is OnExcluded.NEXT:
+        if self._history.specs[version].on_excluded is OnExcluded.NEXT:
             return not said or exclusion.next_allowed(time_ms // SECOND_MS) is None
         return said or (kept.outcome is Outcome.SKIPPED and kept.reason in _PASSED_OVER)
 
@@ -258,16 +260,16 @@ class _Times:
         return self._left <= 0 and self.next_ms is not None
 
 
-def times_of(book: Book, span: Span, after_ms: int, until_ms: int) -> Iterator[int]:
+def times_of(history: JobHistory, span: Span, after_ms: int, until_ms: int) -> Iterator[int]:
     """The nominal times of one version in its span."""
-    spec, until_ms = book.specs[span.version], min(span.until_ms, until_ms)
-    if span.version == book.job.uid:
+    spec, until_ms = history.specs[span.version], min(span.until_ms, until_ms)
+    if span.version == history.job.uid:
         # Before its creation, a job's only nominal times are its past `at` times.
         past_ms = planner.past_times(spec, span.from_ms)
         yield from (time_ms for time_ms in past_ms if after_ms < time_ms <= until_ms)
     yield from planner.nominal_times(
         spec,
-        anchor_time_ms=book.job.anchor_time_ms,
+        anchor_time_ms=history.job.anchor_time_ms,
         after_ms=max(span.from_ms, after_ms),
         until_ms=until_ms,
     )

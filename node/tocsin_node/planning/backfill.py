@@ -15,7 +15,7 @@ from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import Book, open_book, times_of
+from tocsin_node.planning.audit import JobHistory, copy_history, times_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import exclusion_of
 
@@ -30,14 +30,14 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
 
     It works on a copy of the job's history, so the state may change during the iteration.
     """
-    book = open_book(state, order.job)
-    until_ms = min(order.to_ms, book.job.mark_time_ms)
+    history = copy_history(state, order.job)
+    until_ms = min(order.to_ms, history.job.mark_time_ms)
     if order.again:
-        spec = book.job.spec
+        spec = history.job.spec
         excluded = exclusion_of(calendars) if (calendars := state.calendars_of(spec)) else None
         for time_ms in planner.nominal_times(
             spec,
-            anchor_time_ms=book.job.anchor_time_ms,
+            anchor_time_ms=history.job.anchor_time_ms,
             after_ms=max(after_ms, 0),
             until_ms=until_ms,
         ):
@@ -49,18 +49,18 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
                 or not excluded.excluded(time_ms // SECOND_MS),
             )
         return
-    for kept in book.ranges:
+    for kept in history.ranges:
         if kept.to_ms <= after_ms or not rules.may_run(kept):
             continue
         if kept.from_ms > until_ms:
             return
-        exclusion = book.exclusion(kept.version) if kept.version in book.specs else None
-        for time_ms in _within(book, kept, after_ms, until_ms):
+        exclusion = history.exclusion(kept.version) if kept.version in history.specs else None
+        for time_ms in _within(history, kept, after_ms, until_ms):
             yield (
                 time_ms,
                 kept,
                 exclusion is None
-                or book.specs[kept.version].on_excluded is not OnExcluded.SKIP
+                or history.specs[kept.version].on_excluded is not OnExcluded.SKIP
                 or not exclusion.excluded(time_ms // SECOND_MS),
             )
 
@@ -90,14 +90,14 @@ def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | Adva
 
 def _divided(state: State, name: str, command: BackfillRuns, kept: Range) -> BackfillRuns:
     """Adds the parts of the ledger range before and after the times, counted up to 1,000."""
-    book, times = open_book(state, name), command.times
-    before = list(islice(_within(book, kept, kept.from_ms - 1, times[0] - 1), COUNT_EXACT_MAX))
-    after = list(islice(_within(book, kept, times[-1], kept.to_ms), COUNT_EXACT_MAX))
+    history, times = copy_history(state, name), command.times
+    before = list(islice(_within(history, kept, kept.from_ms - 1, times[0] - 1), COUNT_EXACT_MAX))
+    after = list(islice(_within(history, kept, times[-1], kept.to_ms), COUNT_EXACT_MAX))
     left_to_ms = before[-1] if before else 0
     if len(before) == COUNT_EXACT_MAX:
         latest_ms = planner.latest_time(
-            book.specs[kept.version],
-            anchor_time_ms=book.job.anchor_time_ms,
+            history.specs[kept.version],
+            anchor_time_ms=history.job.anchor_time_ms,
             after_ms=left_to_ms - 1,
             until_ms=times[0] - 1,
         )
@@ -115,9 +115,9 @@ def _divided(state: State, name: str, command: BackfillRuns, kept: Range) -> Bac
     )
 
 
-def _within(book: Book, kept: Range, after_ms: int, until_ms: int) -> Iterator[int]:
+def _within(history: JobHistory, kept: Range, after_ms: int, until_ms: int) -> Iterator[int]:
     """The nominal times of a range in (after_ms, until_ms]."""
     first_ms, last_ms = max(after_ms, kept.from_ms - 1), min(until_ms, kept.to_ms)
-    for span in book.spans:
+    for span in history.spans:
         if span.version == kept.version and span.until_ms > first_ms:
-            yield from times_of(book, span, first_ms, last_ms)
+            yield from times_of(history, span, first_ms, last_ms)

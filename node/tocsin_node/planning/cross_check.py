@@ -13,7 +13,7 @@ from typing import NamedTuple
 from croniter import croniter
 
 from tocsin_node.core.model import SECOND_MS, ScheduleKind
-from tocsin_node.planning.audit import Audit, Book, FaultKind
+from tocsin_node.planning.audit import Audit, FaultKind, JobHistory
 from tocsin_node.schedule import CronSpec, load_zone, parse_cron, wall
 
 STEPS_MAX = 10_000  # per job and call; croniter is about ten times slower than the matcher
@@ -30,11 +30,11 @@ class Window(NamedTuple):
     until_ms: int
 
 
-def windows_of(book: Book, found: Audit) -> list[Window]:
+def windows_of(history: JobHistory, found: Audit) -> list[Window]:
     """The cron schedules in the audited period, newest version first."""
     windows = []
-    for span in reversed(book.spans):
-        for each in book.specs[span.version].schedules:
+    for span in reversed(history.spans):
+        for each in history.specs[span.version].schedules:
             after_ms = max(span.from_ms, found.after_ms, (each.start_time_ms or 0) - 1)
             until_ms = min(span.until_ms, found.through_ms, each.end_time_ms or span.until_ms)
             if each.kind is ScheduleKind.CRON and after_ms <= until_ms:

@@ -169,7 +169,7 @@ class FilteredTimetable:
         for _ in range(KEPT_SEARCH_MAX + self._spec.catchup_limit):
             if time_ms is None or len(found) == self._spec.catchup_limit:
                 break
-            if not self._is_out(time_ms):
+            if not self._is_skipped(time_ms):
                 found.append(time_ms)
                 before_ms = time_ms - 1
             else:
@@ -192,7 +192,7 @@ class FilteredTimetable:
         while next_ms is not None and next_ms <= until_ms:
             if steps == STRETCHES_MAX or looked_at >= WALK_MAX:
                 return found, False
-            out = self._is_out(next_ms)
+            out = self._is_skipped(next_ms)
             one = self._stretch(next_ms, self._end_ms(next_ms, until_ms, out=out), excluded=out)
             steps, looked_at = steps + 1, looked_at + one.count
             if found and found[-1].excluded == out:
@@ -221,7 +221,7 @@ class FilteredTimetable:
             end_s = self._exclusion.next_excluded(time_ms // SECOND_MS, until_ms // SECOND_MS)
         return until_ms if end_s is None else min(until_ms, end_s * SECOND_MS - 1)
 
-    def _is_out(self, time_ms: int) -> bool:
+    def _is_skipped(self, time_ms: int) -> bool:
         return not self._moves and self._exclusion.excluded(time_ms // SECOND_MS)
 
     def _due_ms(self, time_ms: int) -> int | None:
@@ -234,7 +234,7 @@ class FilteredTimetable:
     def past(self, times_ms: Sequence[int], now_ms: int) -> tuple[Decision, ...]:
         """Decides the `at` times that are past when a job is created, oldest first, as one run."""
         left = [time_ms for time_ms in times_ms if self._due_ms(time_ms) is not None]
-        kept = [time_ms for time_ms in left if not self._is_out(time_ms)]
+        kept = [time_ms for time_ms in left if not self._is_skipped(time_ms)]
         decisions: list[Decision] = []
         before = [time_ms for time_ms in times_ms if kept and time_ms < kept[-1]]
         if kept:
@@ -243,7 +243,7 @@ class FilteredTimetable:
             cut = [
                 Behind(group[0], group[-1], len(group), excluded)
                 for excluded, group in (
-                    (excluded, list(each)) for excluded, each in groupby(before, self._is_out)
+                    (excluded, list(each)) for excluded, each in groupby(before, self._is_skipped)
                 )
             ]
             decisions = [Decision(kept[-1], due_ms, late, stretches=tuple(cut))]

@@ -37,7 +37,7 @@ from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
-from tocsin_node.planning.audit import Book, open_book, span_of
+from tocsin_node.planning.audit import JobHistory, copy_history, span_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, preview
 
@@ -152,11 +152,11 @@ def explain(
         now_ms: cluster time, which separates future times from overdue ones.
         waits_for: returns why a run waits, from the leader's memory.
     """
-    book = open_book(state, name)
-    job = book.job
-    if time_ms <= book.floor_ms:
+    history = copy_history(state, name)
+    job = history.job
+    if time_ms <= history.floor_ms:
         text = (
-            f"the ledger of {name} begins after {_utc(book.floor_ms)}; earlier history is no "
+            f"the ledger of {name} begins after {_utc(history.floor_ms)}; earlier history is no "
             "longer kept"
         )
         if time_ms < job.create_time_ms:
@@ -166,16 +166,16 @@ def explain(
         if (failure := state.alerts.unplannable.get(name)) is not None:
             step = Step("wait", failure.message, time_ms=failure.time_ms)
             return Story(time_ms, None, None, "", (step,))
-        return _to_come(job, state.calendars_of(job.spec), time_ms, now_ms)
-    span = span_of(book, time_ms)
+        return _undecided(job, state.calendars_of(job.spec), time_ms, now_ms)
+    span = span_of(history, time_ms)
     assert span is not None, f"{name}: no version governs {time_ms}, between its floor and its mark"
-    steps = [_version_step(book, span)]
+    steps = [_version_step(history, span)]
     found = state.ledger[name].range_at(time_ms)
-    if not _is_nominal(book, span, time_ms):
-        steps += _no_occurrence(book, span, time_ms)
+    if not _is_nominal(history, span, time_ms):
+        steps += _no_occurrence(history, span, time_ms)
         return Story(time_ms, None, None, "", tuple(steps))
-    steps += _clock_changes(book, span, time_ms)
-    steps += _exclusions(job, book.specs[span.version], book.calendars[span.version], time_ms)
+    steps += _clock_changes(history, span, time_ms)
+    steps += _exclusions(job, history.specs[span.version], history.calendars[span.version], time_ms)
     if found is None:
         text = (
             "the ledger is missing this occurrence; run tocsin job audit to check for other faults"
@@ -185,7 +185,7 @@ def explain(
     run = state.runs.get(run_name)
     steps.append(_decision_step(found, time_ms, run))
     if run is not None:
-        steps = sorted([*steps, *_life(state, run, waits_for)], key=lambda step: step.index)
+        steps = sorted([*steps, *_run_steps(state, run, waits_for)], key=lambda step: step.index)
     result = ResultReader(state, job).at(time_ms)
     steps += _result_steps(run_name, run, result)
     evicted = bool(run_name) and run is None
@@ -195,30 +195,30 @@ def explain(
 # -- the definition in effect ----------------------------------------------------------------------
 
 
-def _version_step(book: Book, span: Span) -> Step:
-    spec = book.specs[span.version]
+def _version_step(history: JobHistory, span: Span) -> Step:
+    spec = history.specs[span.version]
     what = "; ".join(describe(schedule) for schedule in spec.schedules) or "no schedule"
-    made = "creation" if span.version == book.job.uid else "change"
+    made = "creation" if span.version == history.job.uid else "change"
     text = f"version {span.version} of the job was in effect (job {made}): {what}"
     return Step("version", text, span.version)
 
 
-def _is_nominal(book: Book, span: Span, time_ms: int) -> bool:
-    spec = book.specs[span.version]
-    if span.version == book.job.uid and time_ms <= span.from_ms:
+def _is_nominal(history: JobHistory, span: Span, time_ms: int) -> bool:
+    spec = history.specs[span.version]
+    if span.version == history.job.uid and time_ms <= span.from_ms:
         return time_ms in planner.past_times(spec, span.from_ms)
     times = planner.nominal_times(
         spec,
-        anchor_time_ms=book.job.anchor_time_ms,
+        anchor_time_ms=history.job.anchor_time_ms,
         after_ms=time_ms - SECOND_MS,
         until_ms=time_ms,
     )
     return next(times, None) == time_ms
 
 
-def _no_occurrence(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
+def _no_occurrence(history: JobHistory, span: Span, time_ms: int) -> Iterator[Step]:
     """Steps for an instant that is not on the schedule: the nearest times and any DST change."""
-    spec, anchor_ms = book.specs[span.version], book.job.anchor_time_ms
+    spec, anchor_ms = history.specs[span.version], history.job.anchor_time_ms
     shown = _utc(time_ms)
     yield Step("none", f"{shown} is not a nominal time of that version, so no run was due")
     nearest: list[str] = []
@@ -240,9 +240,9 @@ def _no_occurrence(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
         yield Step("none", f"the nearest occurrences are {', '.join(dict.fromkeys(nearest))}")
 
 
-def _clock_changes(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
-    for schedule in book.specs[span.version].schedules:
-        yield from _notes(schedule, time_ms - SECOND_MS, time_ms, book.job.anchor_time_ms)
+def _clock_changes(history: JobHistory, span: Span, time_ms: int) -> Iterator[Step]:
+    for schedule in history.specs[span.version].schedules:
+        yield from _notes(schedule, time_ms - SECOND_MS, time_ms, history.job.anchor_time_ms)
 
 
 def _exclusions(
@@ -269,7 +269,7 @@ def _notes(schedule: Schedule, after_ms: int, time_ms: int, anchor_ms: int) -> I
             yield Step("clock-change", f"{fire.local_time}: {fire.dst_note}")
 
 
-def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: int) -> Story:
+def _undecided(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: int) -> Story:
     """Explains an instant after the job's mark, which has not been decided yet."""
     if job.paused:
         note = f" ({job.pause_note})" if job.pause_note else ""
@@ -340,7 +340,7 @@ def _decision_step(found: Range, time_ms: int, run: Run | None) -> Step:
 # -- the run ---------------------------------------------------------------------------------------
 
 
-def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[Step]:
+def _run_steps(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[Step]:
     over = run.state in FINAL_STATES
     made = f"run {run.name} was created, ready to start at {_utc(run.ready_time_ms)}"
     if run.attempt_count or run.last_token:

@@ -109,14 +109,14 @@ def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
     if (kept := known(job, now_ms)) is not None:
         return kept
     if job.template.exclusions:
-        around = _around(job, calendars)
-        decisions, mark_ms, _ = around.decide(
+        table = _filtered_timetable(job, calendars)
+        decisions, mark_ms, _ = table.decide(
             job,
-            until_ms=around.due_until_ms(job.mark_time_ms, now_ms),
+            until_ms=table.due_until_ms(job.mark_time_ms, now_ms),
             now_ms=now_ms,
             most=DECISIONS_MAX,
         )
-        return _shared((decisions, around.plan_after(mark_ms)))
+        return _shared((decisions, table.plan_after(mark_ms)))
     answer = _shared(
         _decide(job, until_ms=now_ms - _offset_ms(job), now_ms=now_ms, most=DECISIONS_MAX)
     )
@@ -282,11 +282,11 @@ def _settle(
         plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
         return _passed_over(job, until_ms), plan, True
     if job.template.exclusions:
-        around = _around(job, calendars)
-        decisions, mark_ms, complete = around.decide(
+        table = _filtered_timetable(job, calendars)
+        decisions, mark_ms, complete = table.decide(
             job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX
         )
-        return decisions, around.plan_after(mark_ms), complete
+        return decisions, table.plan_after(mark_ms), complete
     decisions, plan = _decide(job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX)
     return decisions, plan, plan.next_time_ms is None or plan.next_time_ms > until_ms
 
@@ -453,7 +453,7 @@ def _behind(
     )
 
 
-def _around(job: Job, calendars: Calendars) -> FilteredTimetable:
+def _filtered_timetable(job: Job, calendars: Calendars) -> FilteredTimetable:
     return FilteredTimetable(job.name, job.template, job.anchor_time_ms, calendars)
 
 

@@ -17,7 +17,7 @@ from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.model import RunState
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
+from tocsin_node.planning.audit import Audit, FaultKind, audit, copy_history
 from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
 from tocsin_node.planning.explain import Story
 from tocsin_node.service import _convert
@@ -69,14 +69,18 @@ async def audit_page(
         if found and (min(left, faults_left, steps_left) <= 0 or len(found) >= AUDIT_PAGE_JOBS):
             # The next page starts with this job, at the beginning of the requested range.
             return found, (_BEGINNING_MS if begin_ms is None else begin_ms, name)
-        book = open_book(state, name)
-        end_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
-        result_at = ResultReader(state, book.job).for_ranges()
+        history = copy_history(state, name)
+        end_ms = (
+            history.job.mark_time_ms
+            if until_ms is None
+            else min(until_ms, history.job.mark_time_ms)
+        )
+        result_at = ResultReader(state, history.job).for_ranges()
         steps = audit(
-            book, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1), result_at=result_at
+            history, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1), result_at=result_at
         )
         result = await _audited(steps, pace)
-        if windows := windows_of(book, result):
+        if windows := windows_of(history, result):
             loop = asyncio.get_running_loop()
             steps_left -= await loop.run_in_executor(_cross_checker, cross_check, windows, result)
         left -= result.occurrence_count
