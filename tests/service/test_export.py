@@ -32,7 +32,7 @@ class Pace:
     def __init__(self, meanwhile=lambda: None):
         self.meanwhile = meanwhile
 
-    async def look(self):
+    async def pause_if_expired(self):
         self.meanwhile()
 
 
@@ -54,7 +54,7 @@ async def export(cluster, *arguments):
 
 @pytest.mark.parametrize("seed", range(12))
 async def test_every_end_is_exported_once_or_a_gap_is_reported(seed, monkeypatch):
-    monkeypatch.setattr(_export, "LOOK_EVERY", 2)
+    monkeypatch.setattr(_export, "CHECK_EVERY", 2)
     monkeypatch.setattr(_export, "SCANNED_MAX", 7)
     rng, h, jobs = random.Random(seed), History(), [NAME, "default/other", "b/job"]
     evicts, parent = seed % 2, [Parent(), Parent("default"), Parent(job=NAME)][seed % 3]

@@ -144,10 +144,10 @@ async def test_a_walk_gives_way_when_its_slice_is_used_up() -> None:
     await asyncio.sleep(0)
     before = turns
     for _ in range(1_000):
-        await pace.look()
+        await pace.pause_if_expired()
     assert turns == before, "nothing took long, so nothing gave way"
     hand.now_ms += SLICE_MS
-    await pace.look()
+    await pace.pause_if_expired()
     assert turns - before >= TURNS_BETWEEN
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
@@ -166,7 +166,7 @@ async def test_the_slices_of_several_walks_are_spread() -> None:
         for _ in range(20):
             hand.now_ms += SLICE_MS
             slices_done += 1
-            await pace.look()
+            await pace.pause_if_expired()
 
     walks = [asyncio.ensure_future(walk()) for _ in range(4)]
     while not all(task.done() for task in walks):

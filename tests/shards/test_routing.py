@@ -146,14 +146,14 @@ async def test_a_call_waits_for_a_sealed_namespace_until_its_deadline(cluster):
 
 
 async def test_a_sliced_read_that_overlaps_a_release_is_not_answered(cluster, monkeypatch):
-    state, look = await cluster.state(2), _pages.Slice.look
+    state, look = await cluster.state(2), _pages.Slice.pause_if_expired
     await port(cluster, 2).trigger("red/a")
 
     async def release(self):
         set_phase(state, "red", Phase.RELEASED, 1)
         await look(self)
 
-    monkeypatch.setattr(_pages.Slice, "look", release)
+    monkeypatch.setattr(_pages.Slice, "pause_if_expired", release)
     wrong = await port(cluster, 2).error("ListRuns", parent="red", stale_ok=True, metadata=pin(2))
     assert (wrong.reason, wrong.detail["shard"]) == ("WRONG_SHARD", "1")
 

@@ -20,7 +20,7 @@ from tocsin_node.core.store.retention import EVERY_NAMESPACE
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import RunFilter
-from tocsin_node.service._pages import LOOK_EVERY, Page, Slice, decode_token, encode_token
+from tocsin_node.service._pages import CHECK_EVERY, Page, Slice, decode_token, encode_token
 
 SCANNED_MAX = 50_000  # runs examined for one page
 
@@ -104,8 +104,8 @@ async def _finished(
             return
         for end_index, name in sorted([(state.runs[name].end_index, name) for name in names]):
             count += 1
-            if count % LOOK_EVERY == 0:
-                await pace.look()
+            if count % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             if after < (end_index, name) and end_index <= until_index:
                 run = state.runs.get(name)
                 if run is not None and run.end_index == end_index:

@@ -26,7 +26,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 PAGE_BYTES_MAX = 3 * 1024 * 1024
 TOKEN_CHARS_MAX = 2_048  # fits a worker id and an instance id of 128 four-byte characters
 
-LOOK_EVERY = 64  # items between two checks of the time slice
+CHECK_EVERY = 64  # items between two checks of the time slice
 TURNS_BETWEEN = 10  # event loop turns per pause; measured: one slows Raft commits, ten do not
 
 BUCKET_MAX = 2_000
@@ -50,8 +50,6 @@ class Slice(TimeSlice):
     def __init__(self, clock: ClusterClock, one_pause: asyncio.Semaphore) -> None:
         super().__init__(clock)
         self._one_pause = one_pause
-
-    look = TimeSlice.pause_if_expired
 
     async def _yield(self) -> None:
         # Pause one scan at a time, or the slices of several would add up and starve Raft.

@@ -32,7 +32,7 @@ from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
 from tocsin_node.service._filters import RunFilter, runs_of_job
-from tocsin_node.service._pages import LOOK_EVERY, Slices
+from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service.node_limit import NodeLimit
 
 SLICE_RUNS = 100  # runs per log entry: a few milliseconds of work for each node
@@ -165,12 +165,12 @@ class Sweeps:
         """The names of the runs that a request has yet to change, oldest first."""
         state, found, pace = self._replica.state, list[str](), self._slices.begin()
         names = self._candidates(sweep)
-        while part := list(islice(names, LOOK_EVERY)):
+        while part := list(islice(names, CHECK_EVERY)):
             for name in part:
                 run = state.runs.get(name)
                 if run is not None and self._is_wanted(run, sweep, index):
                     found.append(name)
-            await pace.look()
+            await pace.pause_if_expired()
         return found
 
     def _candidates(self, sweep: SweepRequest) -> Iterator[str]:

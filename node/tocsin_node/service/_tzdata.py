@@ -40,7 +40,7 @@ from tocsin_node.schedule import (
     local_text,
 )
 from tocsin_node.service import _convert
-from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service._pages import CHECK_EVERY, Page, Slices, decode_token, encode_token
 
 PAGE_JOBS_MAX = 5_000  # most jobs examined for one page, however few of them move
 AHEAD_MS = 2 * 366 * DAY_MS  # how far a preview looks for the first occurrence that moves
@@ -82,8 +82,8 @@ class Tzdata:
         state, pace = self._replica.state, self._slices.begin()
         count = 0
         for at, job in enumerate(list(state.jobs.values())):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             count += not job.deleted and planner.needs_zones(job.template)
         response = cluster_pb2.GetTzdataResponse(
             release=state.tzdata,
@@ -122,7 +122,7 @@ class Tzdata:
             if job is None:
                 continue
             move = self._move(update, job)
-            await pace.look()
+            await pace.pause_if_expired()
             full = move is not None and not page.takes(move.ByteSize())
             if full or looked_at == PAGE_JOBS_MAX:
                 response.next_page_token = encode_token((0, last), *parameters)
@@ -151,7 +151,7 @@ class Tzdata:
             if data and data != state.zone_rules[key, release]:
                 changed[key] = release
                 keep_rules(key, database.release, data)
-            await pace.look()
+            await pace.pause_if_expired()
         rules = state.zones | dict.fromkeys(changed, database.release)
         return _Update(database.release, changed, rules)
 
@@ -163,8 +163,8 @@ class Tzdata:
         parts: list[list[str]] = []
         part: list[str] = []
         for at, job in enumerate(list(state.jobs.values())):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             if job.name > after and _concerns(self._replica, job, update):
                 part.append(job.name)
             if len(part) == SORTED_PART:
@@ -279,8 +279,8 @@ class Tzdata:
     async def _count(self, update: _Update) -> int:
         pace, count = self._slices.begin(), 0
         for at, job in enumerate(list(self._replica.state.jobs.values())):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             count += _concerns(self._replica, job, update)
         return count
 

@@ -19,7 +19,7 @@ from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import clock_text, exclusion_of, load_zone, local_text
 from tocsin_node.service import _convert, status
-from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service._pages import CHECK_EVERY, Page, Slices, decode_token, encode_token
 from tocsin_node.service.base import Known, ServiceBase
 from tocsin_node.service.context import CallContext
 
@@ -154,8 +154,8 @@ class CalendarService(ServiceBase):
         page, pace = Page(size), self._slices.begin()
         names = sorted(n for n in self._replica.state.calendars if n > after and parent.holds(n))
         for at, name in enumerate(names):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             if name not in self._replica.state.calendars:
                 continue  # deleted meanwhile
             proto = self._shown(name)
@@ -198,7 +198,7 @@ class CalendarService(ServiceBase):
         while time_s <= end_s and len(response.stretches) < count:
             until_s = min(time_s + LOOK_DAYS * DAY_S, end_s)
             from_s = exclusion.next_excluded(time_s, until_s)
-            await pace.look()
+            await pace.pause_if_expired()
             if from_s is None:
                 time_s = until_s + 1
                 continue

@@ -238,7 +238,7 @@ class QueueService(ServiceBase):
         page, workers, pace = Page(size), await self._worker_counts(kind), self._slices.begin()
         parts = [sorted(part) async for part in pace.parts(names, SORTED_AT_ONCE)]
         for name in merge(*parts):
-            await pace.look()
+            await pace.pause_if_expired()
             gate = state.gates.get((kind, name))
             if (position is not None and name <= position[1]) or not wanted(gate):
                 continue

@@ -38,7 +38,7 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service._export import export_page
 from tocsin_node.service._filters import RunFilter, run_filter
 from tocsin_node.service._pages import (
-    LOOK_EVERY,
+    CHECK_EVERY,
     Page,
     Position,
     Slice,
@@ -150,8 +150,8 @@ class RunService:
                 state, list(state.runs if names is None else names), position
             )
         for at, name in enumerate(newest_first):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             run = state.runs.get(name)
             if run is not None and _is_wanted(state, run, parent, wanted):
                 proto = self._shown(run)
@@ -282,7 +282,7 @@ class RunService:
         found: list[str] = []
         for name in unmet_because_of(state, causes, context.caller.operates):
             found += filter(None, [name])
-            await pace.look()
+            await pace.pause_if_expired()
         # The last run first: if the leader is lost, a repeat still reaches the others.
         names = tuple(reversed(found))
         body = digest("RetryRuns", names)
@@ -509,8 +509,8 @@ class RunService:
         revisions = [state.runs[name].revision for name in piece]
         frame, page = run_pb2.WatchRunsResponse(), Page(FRAME_RUNS)
         for at, name in enumerate(piece):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             run = state.runs.get(name)
             if run is not None and _is_wanted(state, run, watch.parent, watch.filter):
                 proto = self._shown(run)
@@ -537,8 +537,8 @@ class RunService:
             watch.backlog_until = self._replica.state.index
             by_revision: dict[int, list[str]] = {}
             for at, run in enumerate(list(runs.values())):
-                if at % LOOK_EVERY == 0:
-                    await pace.look()
+                if at % CHECK_EVERY == 0:
+                    await pace.pause_if_expired()
                 if watch.revision < run.revision <= watch.backlog_until:
                     by_revision.setdefault(run.revision, []).append(run.name)
             watch.backlog.extend(sorted(by_revision.items()))

@@ -16,7 +16,7 @@ from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
 from tocsin_node.service import _convert, status
-from tocsin_node.service._pages import LOOK_EVERY, Page, decode_token, encode_token
+from tocsin_node.service._pages import CHECK_EVERY, Page, decode_token, encode_token
 from tocsin_node.service.access import _messages, owners
 from tocsin_node.service.access.bindings import binding_proto, read_bindings
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Role
@@ -126,8 +126,8 @@ class AccessService(SignInCalls):
         queues: defaultdict[str, set[str]] = defaultdict(set)
         fences: defaultdict[str, set[str]] = defaultdict(set)
         for at, name in enumerate([*state.jobs, *state.unfinished(), *state.fences]):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             if (job := state.job(name)) is not None:
                 queues[namespace_of(name)].add(job.template.queue)
             if (run := state.runs.get(name)) is not None:

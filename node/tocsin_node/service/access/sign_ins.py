@@ -95,7 +95,7 @@ class SignInCalls(ServiceBase):
         store, pace = self._replica.state.access.sign_ins, self._slices.begin()
         stored, chosen = list(store.sessions), list[str]()
         for start in range(0, len(stored), SCAN_COUNT):
-            await pace.look()
+            await pace.pause_if_expired()
             later = [key for key in stored[start : start + SCAN_COUNT] if (0, key) > position]
             chosen = heapq.nsmallest(size + 1, chosen + later)
         response, page = access_pb2.ListSessionsResponse(), Page(size)

@@ -105,7 +105,7 @@ class Backfills(ServiceBase):
         state, pace = self._replica.state, self._slices.begin()
         try:
             for _ in downstream.plan_rerun(state, job, times, context.caller.operates, plan):
-                await pace.look()
+                await pace.pause_if_expired()
         except downstream.TooLarge as error:
             raise admission.refuse_field("downstream", str(error), "fewer") from None
 
@@ -183,7 +183,7 @@ class Backfills(ServiceBase):
                 message = f"more than {TOTAL_MAX} occurrences; backfill a shorter period"
                 raise admission.refuse_field("to_time", message, "fewer")
             if number % 100 == 0:
-                await pace.look()
+                await pace.pause_if_expired()
         return times
 
     def _newest(self, name: str, caller: Caller) -> job_pb2.Backfill | None:

@@ -21,7 +21,7 @@ from tocsin_node.planning.audit import Audit, FaultKind, audit, copy_history
 from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
 from tocsin_node.planning.explain import Story
 from tocsin_node.service import _convert
-from tocsin_node.service._pages import LOOK_EVERY, Position, Slice
+from tocsin_node.service._pages import CHECK_EVERY, Position, Slice
 
 AUDIT_PAGE_OCCURRENCES = 200_000  # most nominal times checked for one page
 AUDIT_PAGE_JOBS = 1_000
@@ -94,8 +94,8 @@ async def audit_page(
 async def _audited(steps: Iterator[Audit], pace: Slice) -> Audit:
     found = next(steps)  # every step yields the same object, updated in place
     for number, _ in enumerate(steps):
-        if number % LOOK_EVERY == 0:
-            await pace.look()
+        if number % CHECK_EVERY == 0:
+            await pace.pause_if_expired()
     return found
 
 

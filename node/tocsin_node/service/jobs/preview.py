@@ -96,7 +96,7 @@ class JobPreview(ServiceBase):
             found = excluded(exclusions, calendars, policy, fire.time_ms)
             if name and not request.schedules and (job := state.job(name)) is not None:
                 proto.needs.extend(_needed(state, job, fire.time_ms, context.caller))
-            await pace.look()
+            await pace.pause_if_expired()
             if found is not None:
                 proto.exclusion_note, proto.skipped = found.note, found.moved_to_ms is None
                 _convert.put_time(proto.moved_to_time, found.moved_to_ms)
@@ -132,5 +132,5 @@ class JobPreview(ServiceBase):
                 for fire in fires:
                     by_time.setdefault(fire.time_ms, fire)
                 next_after_ms, found = fires[-1].time_ms, found + len(fires)
-                await pace.look()
+                await pace.pause_if_expired()
         return [by_time[time_ms] for time_ms in sorted(by_time)[:count]]

@@ -21,7 +21,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import job_filter
 from tocsin_node.service._pages import (
-    LOOK_EVERY,
+    CHECK_EVERY,
     Page,
     Position,
     Slices,
@@ -143,7 +143,7 @@ class JobReads(ServiceBase):
                 response.next_page_token = encode_token((0, before), *parameters)
                 break
             response.jobs.append(proto)
-            await pace.look()
+            await pace.pause_if_expired()
         return response
 
     async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:
@@ -152,8 +152,8 @@ class JobReads(ServiceBase):
         restricted = not caller.has(Role.VIEWER)
         while names := self._names.after(name, most=SCAN_NAMES):
             for at, name in enumerate(names):  # noqa: PLR1704 -- goes on after the last one
-                if at % LOOK_EVERY == 0:
-                    await pace.look()
+                if at % CHECK_EVERY == 0:
+                    await pace.pause_if_expired()
                 if restricted and not caller.sees(name):
                     name = f"{namespace_of(name)}/~"  # noqa: PLW2901 -- skips the whole namespace
                     break
@@ -188,8 +188,8 @@ class JobReads(ServiceBase):
             start = max(start, bisect_right(ranges, position[0], key=lambda one: one.to_ms))
         page, pace = Page(size), self._slices.begin()
         for at in range(start, len(ranges)):
-            if at % LOOK_EVERY == 0:
-                await pace.look()
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             stored = ranges[at]
             if to_ms is not None and stored.from_ms > to_ms:
                 break

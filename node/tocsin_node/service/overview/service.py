@@ -100,11 +100,11 @@ class OverviewService(ServiceBase):
                     response.next_page_token = encode_token((0, last), *parameters)
                     return response
                 response.matches.append(_match(state, job, diagnosis, clock.now_ms()))
-                await pace.look()
+                await pace.pause_if_expired()
             if batch and clock.elapsed_ms() > end_ms:
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
                 break
-            await pace.look()
+            await pace.pause_if_expired()
             if self._replica.state is not state:  # replaced by a snapshot; the cache follows it
                 return await self.SearchJobs(request, context)
         return response
@@ -152,7 +152,7 @@ class OverviewService(ServiceBase):
             at_ms = instants_of(graph.root, local)[0][0]
         steps = graph.build(at_ms, sees, request.max_jobs or _graph.JOBS_DEFAULT)
         for _ in chain(steps, _graph.fill(response.graph, graph, at_ms, sees)):
-            await pace.look()
+            await pace.pause_if_expired()
         return response
 
     async def GetChildGrid(  # noqa: N802

@@ -42,7 +42,7 @@ class UsageMetrics:
                 peak.add_metric([name, f"{minutes}m"], queue.upcoming_peak_count)
             runs.add_metric([name, "ready"], queue.ready_count)
             runs.add_metric([name, "running"], queue.running_count)
-            await pace.look()
+            await pace.pause_if_expired()
         return [runs, upcoming, peak]
 
     async def of_namespaces(self) -> list[Metric]:
@@ -75,7 +75,7 @@ class UsageMetrics:
                 lateness.add_metric([name, "99"], started.p99_ms / 1000)
             if wait_ms := usage.longest_wait_ms(name):
                 waits.add_metric([name], wait_ms / 1000)
-            await pace.look()
+            await pace.pause_if_expired()
         return [used, quotas, limits, lateness, waits]
 
 

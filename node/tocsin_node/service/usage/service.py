@@ -109,7 +109,7 @@ class UsageService(ServiceBase):
         put_time(response.scan_time, usage.scan_time_ms)
         for _, name in ranks[first : first + size]:
             response.namespaces.append(usage.message(name, with_totals=caller.sees_totals))
-            await pace.look()
+            await pace.pause_if_expired()
         if first + size < len(ranks):
             rank, name = ranks[first + size - 1]
             response.next_page_token = encode_token(
@@ -177,7 +177,7 @@ class UsageService(ServiceBase):
                 break
             queue = response.queues.add(name=name)
             await pace.run(demand.fill(queue, lookahead_ms, _counted_for(caller, name)))
-            await pace.look()
+            await pace.pause_if_expired()
         return response
 
 

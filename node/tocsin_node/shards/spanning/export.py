@@ -22,7 +22,7 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert, _export
-from tocsin_node.service._pages import LOOK_EVERY, Slices
+from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.runs import RunService
@@ -128,8 +128,8 @@ class ShardExport:
         start, state = msgspec.convert(position, Cursor), self._replica.state
         response, keys, scanned = ExportRunsResponse(caught_up=True), list[Key](), start.after
         for count, (key, run) in enumerate(self._order.after(start.after)):
-            if count % LOOK_EVERY == 0:
-                await pace.look()
+            if count % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
             if run is None:
                 continue
             fits, held = (
