@@ -135,7 +135,8 @@ def test_a_limited_queue_is_used_only_in_the_shard_of_its_anchor(shards):
     shards.limit("q", "a")
     shards[1].create("b/job", queue="q")
     assert tied(shards[1], "b") == ["a", "b"]
-    assert ties.queues_of(shards[1].state, ["a", "b"]) == ["q"]
+    anchored = shards[1].state.sharding.anchors.values()
+    assert [each.queue for each in anchored if each.namespace in ("a", "b")] == ["q"]
     assert ties.shard_for(shards[0].state, "new", queues=["q"]) == 1
     m = shards[2]
     m.create("x/old")

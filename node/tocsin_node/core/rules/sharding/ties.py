@@ -7,7 +7,7 @@ fences (see fence_ties.py). Calendars, subscriptions and concurrency keys never 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from tocsin_node.core import command as c
 from tocsin_node.core.model import JobSpec, namespace_of
@@ -74,11 +74,6 @@ def _ties(state: State) -> Iterator[Tie]:
         for user in users:
             yield Tie(hub, user, f"{hub} and {user} share the limit of queue {queue}")
     yield from fence_ties.ties(state)
-
-
-def queues_of(state: State, namespaces: Collection[str]) -> list[str]:
-    """The limited queues that follow these namespaces to another shard."""
-    return [each.queue for each in state.sharding.anchors.values() if each.namespace in namespaces]
 
 
 def shard_for(
