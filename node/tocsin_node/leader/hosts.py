@@ -149,7 +149,7 @@ class Hosts(LeaderLoop):
             for run, end in self._ends(key[1], lane):
                 ends[run.name.rpartition("@")[0], end].append(run.name)
                 count += 1
-                break  # ending these changes the other children's fate
+                break  # recheck the others after this one has ended
             if count >= BATCH_MAX:
                 break
             await time_slice.pause_if_expired()

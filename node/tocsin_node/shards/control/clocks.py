@@ -41,7 +41,7 @@ class Clocks:
     async def _ask_all(
         self, method: Method, request: Any, context: CallContext, *, passed_over: str = ""
     ) -> list[bytes]:
-        """Calls every shard, then raises the first error. `passed_over` counts only from all."""
+        """Calls all shards and raises the first error, ignoring `passed_over` if one succeeds."""
         answers = await asyncio.gather(
             *(self._routing.ask(shard, method, request, context) for shard in self._shards()),
             return_exceptions=True,
@@ -92,7 +92,7 @@ class Clocks:
     async def _apply(
         self, method: Method, request: Any, context: CallContext
     ) -> cluster_pb2.ApplyTzdataResponse:
-        """Blocks moves until all shards have begun the update, whose bulk operations then do."""
+        """Blocks moves until every shard's bulk operation has begun and blocks them itself."""
         context.caller.require(Role.ADMIN)
         peers, kind = self._routing.peers, ExclusiveKind.TZDATA
         begin = BeginExclusive(kind, _HOLDER, EXCLUSIVE_MS)

@@ -36,7 +36,7 @@ class Members:
         self._peers = peers
 
     async def follow(self, home: Configuration) -> str:
-        """Applies home's members. A stale copy is safe: only members listed as removed are."""
+        """Follows home's members. A stale list is safe, because removals are explicit in it."""
         engine, offset = self._replica.engine, self._replica.config.port_offset
         own, obstacles = engine.members.configuration, []
         # Removals come first, because a new member is admitted only while all members are up.
