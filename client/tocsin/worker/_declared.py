@@ -257,6 +257,6 @@ def make_handler(parameters: Parameters) -> _Function:
 
 def make_importable(handler: _Function, function: _Function) -> None:
     """Lets pickle find the handler as an attribute of the function, for `executor="process"`."""
-    with contextlib.suppress(AttributeError):  # such as a bound method
+    with contextlib.suppress(AttributeError):  # a bound method takes no attributes
         setattr(function, _HANDLER, handler)
     handler.__qualname__ += f".{_HANDLER}"

@@ -40,7 +40,8 @@ WARN_EVERY_S = 60.0
 TIMEOUT_S = 10.0
 UPLOADS_MAX = 4  # concurrent uploads
 LOGS_MAX = 20_000  # logs kept at once; more than a worker has slots
-EXCERPT_BYTES = RESULT_BYTES_MAX - 2048  # of JSON; the rest is for a result's other fields
+# The most output, as JSON, that fits in a result beside its other fields.
+EXCERPT_BYTES = RESULT_BYTES_MAX - 2048
 
 log = logging.getLogger("tocsin.worker")
 

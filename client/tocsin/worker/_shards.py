@@ -28,7 +28,7 @@ from tocsin.worker._sharing import Sharing
 
 log = logging.getLogger("tocsin.worker")
 
-ASK_AFTER = 1.0  # seconds without a first session, before each request for the list of shards
+ASK_AFTER = 1.0  # seconds between requests for the shard list, while no session is established
 LOCATE_WITHIN = 1.0  # seconds to wait for a new shard's addresses, before its stream is relayed
 SESSIONS_MAX = 64  # twice the shards that a cluster can have
 
@@ -60,7 +60,8 @@ class ShardSessions:
         self._clock = clock
         self._lifetime = lifetime
         self._sessions = {HOME: self.home}  # a closed one stays until its handlers have ended
-        self._tasks: dict[int, asyncio.Task[None]] = {}  # of the open sessions, except home's
+        # One per open session, except the home shard's.
+        self._tasks: dict[int, asyncio.Task[None]] = {}
         self._active: set[int] = set()
         self._removed: set[int] = set()
         self._known_at_home: set[int] = set()
@@ -122,7 +123,7 @@ class ShardSessions:
         """Serves until the worker is drained.
 
         Raises:
-            ApiError: home rejects this worker, so retrying cannot help.
+            ApiError: the home shard rejects this worker, so retrying cannot help.
         """
         self._loop = asyncio.get_running_loop()
         asking = asyncio.create_task(self._ask_for_shards())
@@ -230,7 +231,7 @@ class ShardSessions:
                 if not session.running_count:
                     del self._sessions[shard]
             elif shard not in self._active and not task.cancelling():
-                if shard in self._removed:  # otherwise home may be about to list it
+                if shard in self._removed:  # otherwise the home shard may be about to list it
                     log.info("shard %d was removed; closing its session", shard)
                 task.cancel()
         for shard in sorted(self._active - self._sessions.keys()):
@@ -276,7 +277,7 @@ class ShardSessions:
             await asyncio.sleep(ASK_AFTER)
 
     async def _ask_for_shards(self) -> None:
-        """Lets a worker start while home is down, if it can reach another shard."""
+        """Lets a worker start while the home shard is down, if it can reach another shard."""
         while True:
             await asyncio.sleep(ASK_AFTER)
             if self.welcomes or self.sharing is not None:

@@ -33,8 +33,8 @@ class Share:
 
     credit: int = 0
     backlog_since: float | None = None
-    turn: int = 0  # the lowest is next
-    offered: float = 0.0  # when the wait for its credit to be used began
+    turn: int = 0  # the shard with the lowest value is served next
+    offered: float = 0.0  # when it was offered its current credit
     used: bool = False  # it has assigned a run since `offered`
     patience: float = PATIENCE
     late: bool = False

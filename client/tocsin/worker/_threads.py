@@ -102,7 +102,7 @@ class ThreadRunner:
                     thread.name = "tocsin-idle"
                     return False
                 call = self._calls.popleft()
-            # The call may block, so earlier outcomes are flushed now, or else by the standby.
+            # This call may block, so flush earlier outcomes now, unless a standby thread will.
             if is_first or not self._has_standby:
                 is_first = False
                 self._flush()
