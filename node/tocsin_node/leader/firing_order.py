@@ -31,7 +31,7 @@ class _Wave:
     def __init__(self) -> None:
         self.count = 0
         self._lanes: dict[str, dict[int, deque[str]]] = {}  # by namespace and priority
-        self._first: deque[dict[int, deque[str]]] = deque()  # of namespaces that have not fired
+        self._first: deque[dict[int, deque[str]]] = deque()  # lanes of namespaces yet to fire
         self._turns: list[deque[deque[str]]] = [deque() for _ in range(PRIORITIES)]
         self._top = 0  # no higher priority has a lane in its rotation
 

@@ -21,7 +21,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 GRACE_MS = 5_000  # without a session, as after an election, before a host is absent
-PAUSE_MS = 50  # after a pass, so that a burst of changes costs one more
+PAUSE_MS = 50  # minimum sleep after a pass, so that a burst of changes needs only one more
 BATCH_MAX = 250
 REJOINS_MAX = 20  # per pass; all refused workers compete for the same room
 
@@ -51,7 +51,7 @@ class Hosts(LeaderLoop):
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
         super().__init__("hosts")
         self._replica, self._sessions = replica, sessions
-        self._unseen: dict[tuple[str, str], int] = {}  # since when they have had no session
+        self._unseen: dict[tuple[str, str], int] = {}  # when each host was first seen offline
         self._begun_ms = 0  # time of this term's first pass
         self.next_ms: int | None = None
         sessions.on_hosts = self._wake.set

@@ -20,10 +20,10 @@ from tocsin_node.leader.ticker import Ticker
 from tocsin_node.replica import Replica
 
 PAUSE_S = 10.0  # between passes
-PASSES = 3  # in a row, before a record is reported
+PASSES = 3  # consecutive passes in which a record is suspect before it is reported
 STEP = 2_000  # records between two pauses
 STEP_PAUSE_S = 0.05  # keeps the check near 1 % of a core, however large the state is
-SUSPECTS_MAX = 1_000  # of each kind
+SUSPECTS_MAX = 1_000  # most records tracked for each kind of problem
 
 _T = TypeVar("_T")
 _Suspect = tuple[str, Hashable]  # a name, and a value that changes when the record makes progress

@@ -149,7 +149,7 @@ class Ticker(LeaderLoop):
         try:
             steps = await self._next_steps(min(room, free * BATCH_MAX))
         except Exception:
-            self._forget_order()  # it may have lost names
+            self._forget_order()  # the failed pass may have popped names without planning them
             raise
         for batch in _batches(steps):
             self._tasks.spawn(self._propose(batch), "proposing scheduled runs")

@@ -24,7 +24,7 @@ from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import UnaryHandler
 
 RUNNING_MAX = 256
-RUNNING_EACH_MAX = 64  # of one principal
+RUNNING_EACH_MAX = 64  # most calls of one principal that are handled at once
 QUEUED_MAX = 10_000
 UNIT_BYTES = 16 * 1024  # each unit of a request's size counts as a call, to bound memory
 MARGIN_S = 0.25  # a call that has less time left would expire while it is handled

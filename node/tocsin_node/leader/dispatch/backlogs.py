@@ -30,8 +30,8 @@ class Backlogs:
         self.is_used = False
         self._wake = wake
         self._without: dict[Offer, dict[Session, None]] = {}  # the sessions without a backlog
-        self._offers: dict[Offer, None] = {}  # their backlog may have begun
-        self._sessions: dict[Session, None] = {}  # their backlog may have ended
+        self._offers: dict[Offer, None] = {}  # offers whose backlog may have begun
+        self._sessions: dict[Session, None] = {}  # sessions whose backlog may have ended
 
     def follow(self, session: Session) -> None:
         if session.offer is not None:

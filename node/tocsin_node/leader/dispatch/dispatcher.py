@@ -244,7 +244,7 @@ class Dispatcher(LeaderLoop):
 
     def _settle(self, placement: Placement, batches: Iterable[Batch]) -> None:
         if placement is not self._placement:
-            return  # their term has ended
+            return  # the batches belong to an earlier term
         for batch in batches:
             placement.settle(batch)
             self.sessions.reconsider(batch.session)

@@ -87,7 +87,7 @@ class Placement:
         self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
         self._interrupted: set[Offer] = set()  # offers whose last search ran out of skips or time
         self._regrouping = False
-        self._caps: dict[str, int] = {}  # of the namespaces whose priority is capped
+        self._caps: dict[str, int] = {}  # priority cap, by namespace
         self._recapped: set[str] = set()  # namespaces whose tickets have outdated priorities
 
     def place_of(self, run: str) -> Place:

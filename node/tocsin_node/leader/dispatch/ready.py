@@ -80,7 +80,7 @@ class Offer:
     features: frozenset[str] = frozenset()
     # By priority, heaps of (turn, due time, ticket number, item id, level).
     heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
-    item_ids: dict[_Level, int] = field(default_factory=dict)  # of each level's valid heap item
+    item_ids: dict[_Level, int] = field(default_factory=dict)  # id of each level's valid heap item
     notified: dict[_Level, None] = field(default_factory=dict)  # levels that need a new item
 
 
@@ -117,7 +117,7 @@ class _Turn:
     number: int
     taken: int = 0  # runs dispatched in the current turn
     queue_count: int = 0
-    room: int = 0  # of the namespace, when a search last found one of its queues
+    room: int = 0  # the namespace's room, when a search last found one of its queues
 
 
 class ReadyQueue(msgspec.Struct, eq=False):
@@ -173,7 +173,7 @@ class ReadyOrder:
         self._count = 0
         self._garbage = 0  # withdrawn tickets that are still stored
         self._widest = 0  # most ready queues of one `_Turn` since the order was last empty
-        self._leading = 0, 0  # of the last search: the priority that won, and the runner-up's rank
+        self._leading = 0, 0  # last search's winning priority, and the runner-up's rank
 
     def __len__(self) -> int:
         return self._count

@@ -173,7 +173,7 @@ class Sessions:
         self.backlogs = Backlogs(wake)
         self._sessions: dict[str, Session] = {}  # by instance id
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
-        self._fleets: dict[Offer, _Fleet] = {}  # of the offers that have sessions
+        self._fleets: dict[Offer, _Fleet] = {}  # by offer; only offers with sessions
         self._turns = itertools.count(1)
         # Reason and deadline, by instance id, until the worker confirms that it is draining.
         self._asked_to_drain: dict[str, tuple[str, int | None]] = {}

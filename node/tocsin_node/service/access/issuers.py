@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tocsin_node.service.access.id_tokens import IdToken
 
 REFETCH_S = 5.0  # the least time between two fetches from one issuer
-FRESH_S = 300.0  # after which keys are fetched again, so that a withdrawn one stops working
+FRESH_S = 300.0  # keys are fetched again after this long, so that a withdrawn one stops working
 USABLE_S = 86_400.0  # how long cached keys are used while their issuer is down
 WAIT_S = 5.0
 DISPLAY_NAME_MAX = 128
@@ -49,7 +49,7 @@ class Keys:
 
     def __init__(self, issuer: IssuerConfig, folder: Path, elapsed_s: Callable[[], float]) -> None:
         self._elapsed_s = elapsed_s
-        self.problem = ""  # of the last fetch
+        self.problem = ""  # why the last fetch failed
         self._issuer = issuer
         self._ca_file = str(folder / issuer.ca) if issuer.ca else None
         self._keys: list[Any] = []

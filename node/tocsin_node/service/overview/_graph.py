@@ -19,7 +19,7 @@ from tocsin_node.planning.needs import Judge
 from tocsin_node.service._convert import put_time
 
 JOBS_DEFAULT, JOBS_MAX = 100, 500
-TIMES_MAX = 2_000  # of one job, and as many of its newest runs
+TIMES_MAX = 2_000  # most times, and most runs, examined for one job
 ALL_TIMES_MAX = 50_000
 TIMES_PER_STEP = 32
 

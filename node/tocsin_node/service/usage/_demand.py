@@ -26,7 +26,7 @@ UPCOMING_REST_MAX_MS = 5 * MINUTE_MS
 # Scans look further ahead than callers do, because their results are used for some time.
 SCANNED_MINUTES = (LOOKAHEAD_MAX_MS + 2 * UPCOMING_REST_MAX_MS) // MINUTE_MS + 2
 RUNS_PER_STEP = 16
-SHARDS = 64  # of the set of jobs seen, so that growing it is never a long step
+SHARDS = 64  # the set of seen jobs is split, so that resizing it never takes long
 
 _BACKFILL = Cause.BACKFILL
 

@@ -19,8 +19,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.service.usage._demand import Backlog
 
 LATE_MS = 60_000
-NEAR = 0.8  # of a quota or limit
-RANK_COST_US = 50  # for one namespace
+NEAR = 0.8  # this share of a quota or limit counts as near it
+RANK_COST_US = 50  # estimated CPU time to rank one namespace
 _LEVEL = 1 << 48  # separates the statuses in a rank
 
 OK, NEAR_LIMIT = pb.USAGE_STATUS_OK, pb.USAGE_STATUS_NEAR_LIMIT

@@ -14,7 +14,7 @@ from tocsin_node.service.usage.service import UsageService
 
 QUEUES_EVERY_S = 5.0
 NAMESPACES_EVERY_S = 30.0
-NAMES_MAX = 10_000  # of queues, and of namespaces
+NAMES_MAX = 10_000  # most queues, and most namespaces, that get their own series
 LOOKAHEAD_MINUTES = (5, 15)
 
 

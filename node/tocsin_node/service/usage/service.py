@@ -25,7 +25,7 @@ from tocsin_node.service.usage._shared import Shared
 LOOKAHEAD_MS = 5 * MINUTE_MS
 RANKING_REST_MAX_MS = 30_000
 RANKED_PER_CALL_MAX = 100  # namespaces; callers that see more share one ranking of all
-ORDERS_KEPT = 16  # for the later pages of lists
+ORDERS_KEPT = 16  # sort orders that are cached for the later pages of lists
 
 
 class UsageService(ServiceBase):

@@ -21,7 +21,7 @@ from tocsin_node.service.workers._checkpoints import outcome_of
 
 BATCH_MAX = 1_000  # reports in one frame
 RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
-GROUP_BYTES_MAX = 32 * 1024  # of results in one group, which must fit one operation of the log
+GROUP_BYTES_MAX = 32 * 1024  # most result bytes per group, so that it fits one log operation
 RETRY_S = 0.2  # delay before reports with an unknown outcome are proposed again
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
