@@ -2905,7 +2905,7 @@ class TriggerJobsRequest(_message.Message):
     TRIGGERS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    """Kept over repeats of the call. 1..64 of `[A-Za-z0-9_-]`. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. Use the same ID for retries."""
     @_builtins.property
     def triggers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsRequest.Trigger]:
         """1 to 1,000 triggers, at most 4 MiB including payloads. If the call's outcome is unknown, some
