@@ -158,11 +158,18 @@ class HeldRunsWait(Check):
         if pause and 0 < pause.hold_index < state.index:
             is_exempt = run.cause is Cause.TRIGGER and run.create_index >= pause.hold_index
             assert is_exempt, f"{run.name} was granted during a hold"
+        # A parent that a trigger has passed counts only while one of its children runs.
+        running = {name.partition("@")[0] for name in state.leases}
         active = [state.runs[name] for name in state.active.get(run.job, ())]
+        active = [
+            each
+            for each in active
+            if each.name in running or not (each.stage.family and each.stage.family.is_passed)
+        ]
         may_overlap = all(
             each.template.overlap is Overlap.ALLOW or each.template.is_each_host for each in active
         )
-        assert may_overlap or len(active) == 1, f"{run.name} overlaps another run"
+        assert may_overlap or len(active) <= 1, f"{run.name} overlaps another run"
 
 
 class NeedsAreMet(Check):

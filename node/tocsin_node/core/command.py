@@ -724,7 +724,10 @@ class AdvanceParent(Command, frozen=True, tag=105):
 
 
 class EndChildren(Command, frozen=True, tag=106):
-    """Cancels or fails children of one parent that have not changed since a log index."""
+    """Cancels or fails children of one parent that have not changed since a log index.
+
+    From schema 7, naming a started parent cancels the children that it has yet to create.
+    """
 
     schema: ClassVar[int] = 6
 
