@@ -139,7 +139,8 @@ def rerun_ended(state: State, run: Run) -> None:
         return
     if _is_again(run):
         # One that was cancelled before it could start has changed nothing.
-        if run.last_token and state.ledger[run.job].range_at(time_ms) is not None:
+        is_failed = state.schema >= 7 and run.state is RunState.FAILED  # perhaps for its needs
+        if (run.last_token or is_failed) and state.ledger[run.job].range_at(time_ms) is not None:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
             _store(state, run.job, time_ms, run.state)
