@@ -6,6 +6,7 @@ import enum
 import functools
 import inspect
 import json
+import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date
@@ -19,6 +20,15 @@ _PARAM_TYPES = {str: "string", int: "integer", float: "number", bool: "boolean",
 _CONTEXT_TYPES = ("Context", "tocsin.Context", "tocsin.context.Context")
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, but an annotation may name something that is not defined."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 class Parameters:
     """A function's parameters, apart from its optional context.
 
@@ -29,7 +39,7 @@ class Parameters:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.function = function
-        every = list(inspect.signature(function).parameters.values())
+        every = list(signature_of(function).parameters.values())
         self.context = next((each.name for each in every if _is_context(each)), None)
         self._context_first = bool(every) and (
             every[0].name == self.context and every[0].kind is not Parameter.KEYWORD_ONLY
@@ -44,6 +54,8 @@ class Parameters:
                 raise TypeError(f"parameter {each.name!r} must accept a keyword argument")
         self.signature = inspect.Signature(others)
         self._rest = next((p.name for p in others if p.kind is Parameter.VAR_KEYWORD), "")
+        self._resolved: dict[str, Any] = {}
+        self._unchecked: list[tuple[str, Any, Any]] = []  # name, value and form; see `forms`
 
     def call(self, context: object, arguments: dict[str, Any]) -> Any:
         """Calls the function with decoded arguments, and with the context if it takes one."""
@@ -52,6 +64,28 @@ class Parameters:
         if self.context:
             arguments[self.context] = context
         return self.function(**arguments)
+
+    def forms(self, arguments: Mapping[str, Any], *, declaring: bool = False) -> dict[str, Any]:
+        """The JSON values that `decode` converts back to these arguments.
+
+        Args:
+            declaring: The module is still being imported. `check` tests the arguments whose
+                annotations cannot be resolved yet.
+
+        Raises:
+            TypeError, ValueError: An argument cannot be sent, or would not arrive as it is.
+        """
+        forms = {}
+        for name, value in arguments.items():
+            try:
+                annotation = self._annotation(name, value)
+            except ValueError:  # `decode` reports it
+                forms[name] = json.loads(_values.encode_arguments({name: value}))[name]
+                if declaring:
+                    self._unchecked.append((name, value, forms[name]))
+            else:
+                forms[name] = _values.form_for(value, annotation, name, self.function.__name__)
+        return forms
 
     def decode(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Converts JSON values to the annotated types. Raises ValueError for one that differs."""
@@ -106,24 +140,45 @@ class Parameters:
         self.decode(
             {key: each for key, each in arguments.items() if params.get(key, ...) is not None}
         )
+        for name, value, form in self._unchecked:
+            annotation = self._annotation(name, value)
+            try:
+                _values.check_arrival(value, form, annotation, name, self.function.__name__)
+            except ValueError as error:
+                raise ValueError(f"{error}; define its types above the function") from None
+        self._unchecked.clear()
+
+    def _annotation(self, name: str, value: object) -> Any:
+        """The type that an argument is converted to. Raises ValueError."""
+        parameter = self.signature.parameters.get(name)
+        if value is None and parameter and parameter.default is None:
+            return Any
+        return self._resolve(name if parameter else self._rest)
 
     @functools.cached_property
     def _annotations(self) -> dict[str, Any]:
         """Resolved on first use, because they may name classes that are defined further down."""
+        return {name: self._resolve(name) for name in self.signature.parameters}
+
+    def _resolve(self, name: str) -> Any:
+        if name in self._resolved:
+            return self._resolved[name]
+        parameter = self.signature.parameters.get(name)
+        if parameter is None or parameter.annotation is Parameter.empty:
+            return Any
         names = getattr(inspect.unwrap(self.function), "__globals__", {})
-        found = {}
-        for name, parameter in self.signature.parameters.items():
-            if parameter.annotation is Parameter.empty:
-                continue
-            holder = SimpleNamespace(__annotations__={name: parameter.annotation})
-            try:
-                found.update(typing.get_type_hints(holder, names, include_extras=True))
-            except (NameError, AttributeError, SyntaxError, TypeError) as error:
-                raise ValueError(
-                    f"the annotation of parameter {name!r} cannot be resolved: {error}; "
-                    "import its type at the top level of the module"
-                ) from None
-        return found
+        # Read again, because Python 3.14 evaluates an annotation further once its names exist.
+        annotation = signature_of(self.function).parameters[name].annotation
+        holder = SimpleNamespace(__annotations__={name: annotation})
+        try:
+            hint = typing.get_type_hints(holder, names, include_extras=True)[name]
+            self._resolved[name] = _values.without_aliases(hint)
+        except (NameError, AttributeError, SyntaxError, TypeError) as error:
+            raise ValueError(
+                f"the annotation of parameter {name!r} cannot be resolved: {error}; "
+                "import its type at the top level of the module"
+            ) from None
+        return self._resolved[name]
 
 
 def misfit(error: TypeError) -> str:
@@ -134,7 +189,7 @@ def misfit(error: TypeError) -> str:
 
 
 def _is_context(parameter: Parameter) -> bool:
-    annotation = parameter.annotation
+    annotation = getattr(parameter.annotation, "__forward_arg__", parameter.annotation)
     if isinstance(annotation, type) and annotation is not Parameter.empty:
         annotation = f"{annotation.__module__}.{annotation.__qualname__}"
     return parameter.name == "ctx" or annotation in _CONTEXT_TYPES

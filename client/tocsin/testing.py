@@ -141,7 +141,8 @@ def run_handler(
 
     Raises:
         AttemptFailed: A worker would reject the arguments or the result.
-        ValueError: A declared function's job does not allow the value of a parameter.
+        TypeError, ValueError: A trigger would refuse a value, because it would not arrive unchanged
+            or the job does not allow it for a parameter.
 
     Example:
         >>> run_handler(report, region="eu").result
@@ -156,7 +157,7 @@ def run_handler(
     handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
     params = {}
     if handler is not function:
-        given = job_arguments(function) | given
+        given = job_arguments(function, given)
         params = param_values(job_params(function), given)
     part = as_part or Part(name=as_host, index=0, count=1 if as_host else 0)
     context = Context(
@@ -185,7 +186,7 @@ def run_handler(
         control=control,
     )
     raw = payload is not None
-    sent = payload if payload is not None else _values.encode(given)
+    sent = payload if payload is not None else _values.encode_arguments(given)
     call = call_arguments(function.__name__, handler, context, sent, raw=raw)
 
     def ended(value: object) -> HandlerRun[Any]:

@@ -51,6 +51,6 @@ def put_input(
         except ValueError:
             raise ValueError(f"parameter {name}: the value is not Unicode text") from None
     if args:
-        trigger.args = _values.encode(dict(args)).decode()
+        trigger.args = _values.encode_arguments(args).decode()
     if env:
         trigger.env.update(env)

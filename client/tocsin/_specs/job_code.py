@@ -79,7 +79,7 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
         faults.append(
             Fault("schedule", "expected Cron, Every or At; for text, use cron, every or at")
         )
-    payload = _payload(keys.pop("args", {}), faults)
+    payload = _payload(keys.pop("args", {}), parameters, faults)
     params = _params(keys.pop("params", ()), parameters, faults)
     parsed = Parsed(_node(keys, line), faults, [])
     job = job_from(parsed)
@@ -137,12 +137,12 @@ def _params(given: Any, parameters: Parameters, faults: list[Fault]) -> tuple[Pa
     return job_params.read(declared, faults)
 
 
-def _payload(args: object, faults: list[Fault]) -> bytes:
+def _payload(args: object, parameters: Parameters, faults: list[Fault]) -> bytes:
     if not isinstance(args, Mapping):
         faults.append(Fault("args", "expected a mapping of the function's arguments"))
         return b""
     try:
-        return _values.encode(dict(args)) if args else b""
+        return _values.encode(parameters.forms(args, declaring=True)) if args else b""
     except (TypeError, ValueError) as error:
         faults.append(Fault("args", str(error)))
         return b""

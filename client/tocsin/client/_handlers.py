@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import inspect
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict, cast
 
 from tocsin import _values
-from tocsin._signature import Parameters, misfit
+from tocsin._signature import Parameters, misfit, signature_of
 from tocsin.calendar import OnExcluded
 from tocsin.errors import NotAHandler
 from tocsin.params import Param
@@ -144,7 +143,7 @@ def job_of(
     schedule = fields.get("schedules", schedule)
     schedules = (schedule,) if isinstance(schedule, Cron | Every | At | str) else tuple(schedule)
     if args is not None:
-        fields = {**fields, "payload": _json(args)}
+        fields = {**fields, "payload": _json(args, handler)}
     complete: JobFields = {**fields, "schedules": schedules}
     return Job(name=job or name, handler=name, **complete)
 
@@ -180,7 +179,7 @@ def _check_fit(function: Callable[..., Any], name: str, args: Mapping[str, Any])
         if hasattr(function, "_tocsin_declared"):  # by `Worker.job`, so the context is optional
             Parameters(function).signature.bind(**args)
         else:
-            inspect.signature(function).bind(None, **args)
+            signature_of(function).bind(None, **args)
     except TypeError as error:
         raise TypeError(
             f"args do not match the parameters of handler {name!r}: {misfit(error)}"
@@ -189,9 +188,11 @@ def _check_fit(function: Callable[..., Any], name: str, args: Mapping[str, Any])
         return  # it has no signature to check
 
 
-def _json(args: Mapping[str, Any]) -> bytes:
+def _json(args: Mapping[str, Any], handler: Callable[..., Any] | str) -> bytes:
     try:
-        return _values.encode(dict(args))
+        if callable(handler) and hasattr(handler, "_tocsin_declared"):
+            args = Parameters(handler).forms(args)
+        return _values.encode_arguments(args)
     except (TypeError, ValueError) as error:
         raise ValueError(f"args cannot be sent as JSON: {error}") from None
 

@@ -21,7 +21,7 @@ __all__ = ["trigger_on_commit"]  # not `worker`, which tools would build by list
 def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> None:
     """Triggers a job after the default database's transaction commits, or now if there is none.
 
-    After a rollback, nothing is triggered.
+    It takes the arguments of the job's `trigger`. After a rollback, nothing is triggered.
 
     Raises:
         TypeError, ValueError: The arguments do not match the function. They are checked
@@ -29,7 +29,9 @@ def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) 
     """
     if not hasattr(job, "payload"):
         raise TypeError(f"{job!r} is not a function that was declared with @worker.job")
-    job.payload(*args, **kwargs)
+    from tocsin.worker._declared import check_trigger  # noqa: PLC0415 - see `__getattr__`
+
+    check_trigger(job, args, kwargs)
     args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit
     transaction.on_commit(lambda: job.trigger(*args, **kwargs))
 

@@ -329,17 +329,18 @@ class Job:
         """Encodes a handler's keyword arguments as a payload.
 
         Dates, times, `Decimal`, `UUID`, enums, sets, dataclasses and pydantic models take their
-        usual JSON form.
+        usual JSON form. For a function that is declared with `Worker.job`, use its `payload`
+        method, which also checks that each value arrives unchanged.
 
         Raises:
-            TypeError: A value cannot be encoded as JSON.
+            TypeError: A value cannot be encoded as JSON, or is a secret such as a `SecretStr`.
             ValueError: A number is NaN or infinite.
 
         Example:
             >>> Job.json(region="eu")
             b'{"region": "eu"}'
         """
-        return _values.encode(arguments)
+        return _values.encode_arguments(arguments)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,7 +20,7 @@ from typing import Any
 from tocsin import _convert, _values
 from tocsin._convert.run import wire_details
 from tocsin._platform.clock import boottime
-from tocsin._signature import misfit
+from tocsin._signature import misfit, signature_of
 from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, lazy_context
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
@@ -598,7 +598,7 @@ def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
         _fits(function, names)
     except TypeError:
         # Either the arguments do not match, or the function is unhashable. Check without the cache.
-        inspect.signature(function).bind(None, **dict.fromkeys(names))
+        signature_of(function).bind(None, **dict.fromkeys(names))
 
 
 def _takes_only_context(function: _Function) -> bool:
@@ -611,7 +611,7 @@ def _takes_only_context(function: _Function) -> bool:
 
 @functools.lru_cache(maxsize=1_024)
 def _fits(function: _Function, names: tuple[str, ...]) -> None:
-    inspect.signature(function).bind(None, **dict.fromkeys(names))
+    signature_of(function).bind(None, **dict.fromkeys(names))
 
 
 def encoded_result(value: object, *, raw: bool) -> bytes:

@@ -111,9 +111,8 @@ class Triggering:
             if not hasattr(original, attribute):  # It may be another library's task as well.
                 setattr(made, attribute, functools.partial(_refuse, made.__name__, attribute, call))
         vars(made).update(
-            {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_payload": self.job_payload}
+            {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_triggering": self}
         )
-        vars(made)["_tocsin_params"] = self.job_params
         return cast("JobFunction[..., Any]", made)
 
     def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
@@ -127,10 +126,12 @@ class Triggering:
     ) -> tuple[bytes | None, dict[str, Any]]:
         """Splits a call into a payload, if it changes the job's, and values of parameters."""
         try:
+            self._refuse_options(kwargs)
             given = self.parameters.named(args, kwargs)
             params = {
                 each.name: given.pop(each.name) for each in self.job_params if each.name in given
             }
+            given = self.parameters.forms(given)
             payload = _values.encode(json.loads(self.job_payload or b"{}") | given)
             values = param_values(self.job_params, {**self.options.get("params", {}), **params})
             if not needs_params:
@@ -140,6 +141,15 @@ class Triggering:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"{self.name}: {error}") from None
         return payload if given else None, params
+
+    def _refuse_options(self, kwargs: Mapping[str, Any]) -> None:
+        """Raises TypeError for an option of the trigger that is passed as an argument."""
+        for name in sorted(kwargs.keys() & _trigger_options()):
+            try:
+                self.parameters.named((), {name: None})
+            except TypeError as error:
+                call = f"{self.parameters.function.__name__}.using({name}=...).trigger(...)"
+                raise TypeError(f"{error}; for the trigger's option, call {call}") from None
 
     def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
         if isinstance(self.client, AsyncClient):
@@ -157,9 +167,9 @@ class Triggering:
     def using(
         self, client: Client | AsyncClient | None = None, **options: Any
     ) -> JobFunction[..., Any]:
-        allowed = inspect.signature(AsyncClient.trigger).parameters.keys()
-        if unknown := options.keys() - (allowed - {"self", "name", "payload"}):
+        if unknown := options.keys() - _trigger_options():
             raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
+        self.parameters.forms(options.get("args") or {})
         options = {**self.options, **options}
         # Checked now, because the trigger may come only after a transaction has committed.
         request_id_or_new(options.get("request_id"))
@@ -172,11 +182,19 @@ class Triggering:
         payload, params = self._input(args, kwargs)
         # Replacing the payload needs a higher role, so it is sent only if it adds something.
         request = {**self.options, "payload": payload}
+        if request.get("args"):
+            request["args"] = self.parameters.forms(request["args"])
         return (
             request | {"params": {**self.options.get("params", {}), **params}}
             if params
             else request
         )
+
+
+@functools.cache
+def _trigger_options() -> frozenset[str]:
+    names = frozenset(inspect.signature(AsyncClient.trigger).parameters)
+    return names - {"self", "name", "payload"}
 
 
 def _refuse(name: str, attribute: str, call: str, /, *args: Any, **kwargs: Any) -> None:
@@ -206,14 +224,24 @@ def as_handler(function: _Function) -> _Function:
     return cast("_Function", getattr(function, _HANDLER)) if is_declared(function) else function
 
 
-def job_arguments(function: _Function) -> dict[str, Any]:
-    """The `args` of a declared function's job."""
-    return dict(json.loads(vars(function)["_tocsin_payload"] or b"{}"))
+def job_arguments(function: _Function, given: Mapping[str, Any]) -> dict[str, Any]:
+    """The `args` of a declared function's job, extended as a trigger with these arguments would."""
+    own = cast("Triggering", vars(function)["_tocsin_triggering"])
+    params = {each.name for each in own.job_params}
+    forms = own.parameters.forms({key: given[key] for key in given if key not in params})
+    return {**json.loads(own.job_payload or b"{}"), **given, **forms}
+
+
+def check_trigger(function: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Raises what a declared function's `trigger` would raise before it sends anything."""
+    own = getattr(function, "_tocsin_triggering", None)
+    if isinstance(own, Triggering):
+        own._request(args, kwargs)
 
 
 def job_params(function: _Function) -> Sequence[Param]:
     """The `params` of a declared function's job."""
-    return cast("Sequence[Param]", vars(function)["_tocsin_params"])
+    return cast("Sequence[Param]", vars(function)["_tocsin_triggering"].job_params)
 
 
 def param_values(params: Sequence[Param], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from tocsin._signature import signature_of
 from tocsin.context import Context
 from tocsin.worker._text import loggable, traceback_of
 
@@ -69,7 +70,7 @@ class Hooks:
 def check_hook(function: Callable[..., Any], *parameters: str) -> None:
     """Raises TypeError unless the function can be called with these positional arguments."""
     try:
-        inspect.signature(function).bind(*parameters)
+        signature_of(function).bind(*parameters)
     except TypeError as error:
         raise TypeError(
             f"the hook {function!r} must be a function of ({', '.join(parameters)}): {error}"

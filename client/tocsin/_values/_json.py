@@ -1,7 +1,4 @@
-"""JSON for everyday Python values: dates, Decimal, UUID, enums, dataclasses and pydantic models.
-
-msgspec does the conversions. It is imported only when a value is not plain JSON.
-"""
+"""The usual JSON form of a value, and its conversion to an annotated type."""
 
 from __future__ import annotations
 
@@ -9,10 +6,13 @@ import datetime
 import functools
 import json
 import sys
-import types
 import typing
+from collections.abc import Callable
 from pathlib import PurePath
 from typing import Any
+
+from tocsin._values._annotations import is_union, needs_pydantic, pydantic_adapter, without_aliases
+from tocsin._values._models import SECRET_ADVICE, is_secret
 
 
 def encode(value: object) -> bytes:
@@ -26,7 +26,7 @@ def encode(value: object) -> bytes:
         try:
             return _to_json(value).encode()
         except TypeError:  # `json` does not call its hook for keys, such as dates
-            return _to_json(_plain(value)).encode()
+            return _to_json(plain(value)).encode()
     except RecursionError:
         raise ValueError("the value is nested too deeply, or contains itself") from None
 
@@ -35,8 +35,8 @@ def decode(value: object, annotation: Any) -> Any:
     """Converts a parsed JSON value to the annotated type. Raises ValueError if it does not fit."""
     import msgspec  # noqa: PLC0415
 
-    if _needs_pydantic(annotation):
-        return _pydantic_adapter(annotation).validate_json(json.dumps(value))
+    if needs_pydantic(annotation):
+        return pydantic_adapter(annotation).validate_json(json.dumps(value))
     try:
         return msgspec.convert(value, annotation, str_keys=True, dec_hook=_decode_other)
     except msgspec.ValidationError as error:
@@ -45,27 +45,15 @@ def decode(value: object, annotation: Any) -> Any:
         return _decode_parts(value, annotation, error)
 
 
-def _needs_pydantic(annotation: Any) -> bool:
-    """Whether it uses one of pydantic's own types or constraints, such as `PositiveInt`."""
-    package = str(getattr(annotation, "__module__", "")).partition(".")[0]
-    if package in ("pydantic", "pydantic_core", "annotated_types"):
-        return "pydantic" in sys.modules
-    return any(map(_needs_pydantic, typing.get_args(annotation)))
-
-
-@functools.lru_cache(maxsize=1_024)
-def _pydantic_adapter(annotation: Any) -> Any:
-    return sys.modules["pydantic"].TypeAdapter(annotation)
-
-
 def _decode_parts(value: object, annotation: Any, unsupported: Exception) -> Any:
     """Handles the unions that msgspec finds ambiguous. The first member that fits is used."""
+    annotation = without_aliases(annotation)
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is list and isinstance(value, list):
         return [decode(item, parts[0]) for item in value]
     if origin is dict and isinstance(value, dict):
         return {decode(key, parts[0]): decode(item, parts[1]) for key, item in value.items()}
-    if origin not in (typing.Union, types.UnionType):
+    if not is_union(annotation):
         raise ValueError(f"cannot convert JSON to {annotation}: {unsupported}")
     errors = []
     for member in parts:
@@ -76,18 +64,24 @@ def _decode_parts(value: object, annotation: Any, unsupported: Exception) -> Any
     raise ValueError("; ".join(errors))
 
 
-def _plain(value: object) -> Any:
+def _model_output(model: Any) -> Any:
+    return model.model_dump(mode="json", by_alias=True)
+
+
+def plain(value: object, write_model: Callable[[Any], Any] = _model_output) -> Any:
+    """The value as built-in types that `json` can write."""
     import msgspec  # noqa: PLC0415
 
+    # Sets get a stable order, so that an unchanged job has an unchanged payload.
     if isinstance(value, set | frozenset):
-        # A stable order, so that an unchanged job has an unchanged payload.
-        return sorted(map(_plain, value), key=repr)
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=_encode_other)
+        return sorted((plain(item, write_model) for item in value), key=repr)
+    hook = functools.partial(_encode_other, write_model)
+    return msgspec.to_builtins(value, str_keys=True, enc_hook=hook)
 
 
-def _encode_other(value: Any) -> Any:
+def _encode_other(write_model: Callable[[Any], Any], value: Any) -> Any:
     if hasattr(type(value), "model_dump"):
-        return value.model_dump(mode="json", by_alias=True)
+        return write_model(value)
     if isinstance(value, PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
     # msgspec leaves subclasses of these to the hook.
@@ -101,6 +95,8 @@ def _encode_other(value: Any) -> Any:
     if _is_instance(value, "django.utils.functional", "Promise"):  # such as `gettext_lazy`
         return str(value)
     hint = "; pass its primary key" if _is_instance(value, "django.db.models", "Model") else ""
+    if is_secret(value):
+        hint = f"; {SECRET_ADVICE}"
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable{hint}")
 
 
@@ -117,4 +113,4 @@ def _decode_other(kind: Any, value: Any) -> Any:
     return value  # msgspec rejects it unless it is an instance of `kind`
 
 
-_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, default=_plain).encode
+_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, default=plain).encode

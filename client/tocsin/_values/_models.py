@@ -1,0 +1,89 @@
+"""Writes pydantic models in the form that validates back to the same model.
+
+A model's usual dump is for output: it has serialization aliases, computed fields and defaults.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from typing import Any
+
+SECRET_ADVICE = "arguments are stored as plain text, so read a secret with ctx.secret(name)"  # noqa: S105
+DUMP_OPTIONS: dict[str, Any] = {
+    "mode": "json",
+    "by_alias": False,
+    "round_trip": True,
+    "warnings": False,
+}
+
+
+def is_model(kind: Any) -> bool:
+    return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+
+
+def is_secret(value: object) -> bool:
+    return hasattr(type(value), "get_secret_value")
+
+
+def is_left_to_default(model: Any, name: str) -> bool:
+    """Whether a field is unset, and validation would give it the same value at any later time."""
+    field = type(model).model_fields.get(name)
+    if field is None or name in model.model_fields_set:
+        return False
+    value = getattr(model, name, None)
+    if field.default_factory is None:
+        return value is field.default or are_equal(value, field.default)
+    if field.default_factory is type(value) and is_model(type(value)):
+        return all(is_left_to_default(value, each) for each in type(value).model_fields)
+    # Any other factory, such as `date.today`, may return another value on the worker.
+    if not isinstance(value, list | dict | set | frozenset | tuple) or value:
+        return False
+    return are_equal(
+        value, field.get_default(call_default_factory=True, validated_data=vars(model))
+    )
+
+
+def are_equal(one: Any, other: Any) -> bool:
+    try:
+        return bool(one == other)
+    except (ValueError, TypeError, ArithmeticError):  # such as arrays
+        return repr(one) == repr(other)
+
+
+def as_input(value: Any, dumped: Any) -> Any:
+    """Rewrites a dump that was made with `DUMP_OPTIONS`, following the value that it came from."""
+    kind = type(value)
+    if getattr(kind, "__pydantic_root_model__", False):
+        return as_input(value.root, dumped)
+    if isinstance(dumped, dict) and (is_model(kind) or dataclasses.is_dataclass(kind)):
+        written: dict[str, Any] = {}
+        for name, item in dumped.items():
+            if not (is_model(kind) and is_left_to_default(value, name)):
+                put_field(written, kind, name, as_input(getattr(value, name, None), item))
+        return written
+    if isinstance(value, dict) and isinstance(dumped, dict) and len(value) == len(dumped):
+        return dict(zip(dumped, map(as_input, value.values(), dumped.values()), strict=True))
+    is_array = isinstance(value, list | tuple | deque | set | frozenset)
+    if is_array and isinstance(dumped, list) and len(value) == len(dumped):
+        items = list(map(as_input, value, dumped))
+        return sorted(items, key=repr) if isinstance(value, set | frozenset) else items
+    return dumped
+
+
+def put_field(target: dict[str, Any], kind: Any, name: str, item: Any) -> None:
+    """Stores a field's value where validation looks for it."""
+    alias = getattr(getattr(kind, "__pydantic_fields__", {}).get(name), "validation_alias", None)
+    if getattr(kind, "model_config", {}).get("validate_by_alias") is False:
+        alias = None
+    alias = getattr(alias, "choices", [alias])[0]
+    path = getattr(alias, "path", [alias or name])
+    place: Any = target
+    for key, following in zip(path, [*path[1:], None], strict=True):
+        if isinstance(place, list):
+            place.extend([None] * (max(key + 1, -key) - len(place)))
+        if following is None:
+            place[key] = item
+        elif (place[key] if isinstance(place, list) else place.get(key)) is None:
+            place[key] = [] if isinstance(following, int) else {}
+        place = place[key]
