@@ -120,6 +120,9 @@ chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 t
 ifeq ($(SIM),scheduler)
 # Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
 	$(BIN)/python -m tests.scheduler_sim $(ARGS)
+else ifeq ($(SIM),product)
+# Every feature with two teams, judged by the manual: 2,000 seeds, with the same ARGS.
+	$(BIN)/python -m tests.product_sim $(ARGS)
 else ifeq ($(SIM),shards)
 # Moves between shards on virtual time: 2,000 seeds, with the same ARGS.
 	$(BIN)/python -m tests.shards.move_sim $(ARGS)
@@ -137,6 +140,7 @@ else
 	@set -x; failed=; \
 	$(BIN)/python -m tests.sim.membership || failed=1; \
 	$(BIN)/python -m tests.scheduler_sim || failed=1; \
+	$(BIN)/python -m tests.product_sim || failed=1; \
 	$(BIN)/python -m tests.shards.move_sim || failed=1; \
 	TOCSIN_TEST_SEED=$${TOCSIN_TEST_SEED:-$$(date +%s)} TOCSIN_FUZZ_SEED=$${TOCSIN_FUZZ_SEED:-$$(date +%s)} \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \

@@ -1,0 +1,36 @@
+"""Pauses and holds. Each ends within its action, or by itself."""
+
+import asyncio
+from datetime import timedelta
+
+from tests.product_sim import site
+from tests.product_sim.actions.runs import trigger
+
+
+async def pause(sim, job):
+    await sim.user_of(job).pause_job(job, hold=sim.rng.random() < 0.5)
+    await asyncio.sleep(sim.duration())
+    await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.5)
+
+
+async def pause_until(sim, job):
+    until = sim.now() + timedelta(seconds=sim.lasting(sim.rng.uniform(2, 6)))
+    await sim.user_of(job).pause_job(job, hold=sim.rng.random() < 0.5, until=until)
+
+
+async def trigger_during_hold(sim, job):
+    await sim.user_of(job).pause_job(job, hold=True)
+    await asyncio.sleep(sim.duration())
+    await trigger(sim, job)
+    await asyncio.sleep(sim.rng.uniform(0, 7))
+    await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.3)
+
+
+async def pause_queue(sim, job):
+    admin, queue = sim.users["admin"], site.team_of(job)
+    await admin.pause_queue(queue)
+    await asyncio.sleep(sim.rng.uniform(0, 7))
+    await admin.resume_queue(queue)
+
+
+ACTIONS = (pause, pause, pause_until, trigger_during_hold, pause_queue)

@@ -1,0 +1,90 @@
+"""Triggering, cancelling and retrying runs."""
+
+import asyncio
+
+from tests.product_sim.actions.jobs import edit
+
+UNFINISHED = ("PENDING", "LEASED", "RETRY_WAIT")
+
+
+def some_runs(sim, job, *states, children=False):
+    names = [
+        run.name
+        for run in sim.history.runs.values()
+        if run.life.name == job and run.state in states and (children or not run.parent)
+    ]
+    return sim.rng.sample(names, min(len(names), sim.rng.randint(1, 3)))
+
+
+def _values(sim, job):
+    life, values = sim.history.jobs.get(job), {}
+    for param in life.definition.params if life else ():
+        if param.default is None or sim.rng.random() < 0.7:
+            others = (True,) if isinstance(param.default, bool) else (7,)
+            values[param.name] = sim.rng.choice(param.choices or others)
+    return values
+
+
+async def trigger(sim, job, delay=None):
+    payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.2 else None
+    return await sim.user_of(job).trigger(
+        job, payload=payload, params=_values(sim, job), delay=delay
+    )
+
+
+async def trigger_later(sim, job):
+    await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 2.5, 6)))
+
+
+async def trigger_many(sim, job):
+    await sim.users["admin"].trigger_many(
+        [job, *sim.rng.choices(sim.jobs, k=sim.rng.randint(1, 5))]
+    )
+
+
+async def cancel(sim, job):
+    if names := some_runs(sim, job, *UNFINISHED, children=sim.rng.random() < 0.3):
+        await sim.user_of(job).cancel_runs(names)
+
+
+async def cancel_all(sim, job):
+    await sim.user_of(job).cancel_matching("*", job)
+
+
+async def retry(sim, job):
+    random = sim.rng.random
+    if names := some_runs(sim, job, "FAILED", "CANCELLED"):
+        await sim.user_of(job).retry_runs(
+            names, current_definition=random() < 0.5, downstream=random() < 0.3
+        )
+
+
+async def retry_all(sim, job):
+    await sim.user_of(job).retry_matching("*", job, current_definition=sim.rng.random() < 0.5)
+
+
+async def ignore_needs(sim, job):
+    if names := some_runs(sim, job, "PENDING", "FAILED"):
+        await sim.user_of(job).retry_runs(names, ignore_needs=True)
+
+
+async def cancel_and_retry(sim, job):
+    if names := some_runs(sim, job, *UNFINISHED):
+        await sim.user_of(job).cancel_runs(names)
+        await asyncio.sleep(sim.rng.choice((0, sim.duration())))
+        await sim.user_of(job).retry_runs(names, current_definition=sim.rng.random() < 0.3)
+
+
+async def correct_and_retry(sim, job):
+    """Tries the job out, edits it, and retries what has failed with the new definition."""
+    await trigger(sim, job)
+    await asyncio.sleep(sim.duration())
+    await edit(sim, job)
+    if names := some_runs(sim, job, "FAILED", "CANCELLED"):
+        await sim.user_of(job).retry_runs(names, current_definition=True)
+
+
+ACTIONS = (
+    *(trigger, trigger_later, trigger_later, trigger_many, cancel, cancel_all),
+    *(retry, retry_all, ignore_needs, cancel_and_retry, correct_and_retry, correct_and_retry),
+)

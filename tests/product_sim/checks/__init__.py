@@ -1,0 +1,21 @@
+"""The oracle. To add a check, subclass `Check` and list it in `CHECKS`.
+
+Write a check from the manual, and name the page. It must not call the product's rules.
+"""
+
+from tests.product_sim.checks.after import After
+from tests.product_sim.checks.backfills import Backfills
+from tests.product_sim.checks.endings import Cancellations, Failures, Successes
+from tests.product_sim.checks.executions import Executions
+from tests.product_sim.checks.ledger import Ledger
+from tests.product_sim.checks.needs import Needs
+from tests.product_sim.checks.progress import Progress
+from tests.product_sim.checks.requests import JobChanges, Refusals, Retries, Triggers
+from tests.product_sim.checks.schedules import Schedules
+from tests.product_sim.checks.sharing import Sharing
+from tests.product_sim.checks.teams import Privacy
+
+CHECKS = (
+    *(JobChanges, Triggers, Retries, Refusals, Schedules, Backfills, After, Needs),
+    *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
+)

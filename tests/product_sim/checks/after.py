@@ -1,0 +1,51 @@
+"""jobs.md, "Dependencies": each end of an upstream run starts each of its dependants once."""
+
+from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.executions import period_of
+
+STARTS_AFTER = {
+    "SUCCESS": ("SUCCEEDED",),
+    "FAILURE": ("FAILED",),
+    "ANY": ("SUCCEEDED", "FAILED", "CANCELLED"),
+}
+
+
+class After(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._owed = []  # jobs, each with an upstream run
+        self._periods = {}  # that dependent runs inherit
+
+    def ended(self, run):
+        if run.parent or run.life.deleted:
+            return
+        for life in self.history.jobs.values():
+            for after in life.definition.after:
+                if after.job == run.life.name and run.state in STARTS_AFTER[after.condition.name]:
+                    self._owed.append((life, run))
+
+    def created(self, run):
+        if run.cause != "AFTER":
+            return
+        owed = [
+            each
+            for each in self._owed
+            if each[0] is run.life and each[1].name == run.shown.upstream
+        ]
+        assert owed, f"{run} follows no end of {run.shown.upstream}"
+        self._owed.remove(owed[0])
+        upstream = owed[0][1]
+        if times := upstream.times:
+            self._periods[run] = upstream.shown.nominal_time_ms, min(times), max(times), len(times)
+        else:
+            self._periods[run] = self._periods.get(upstream, (None, None, None, 0))
+
+    def entry_applied(self):
+        owed, self._owed = self._owed, []
+        assert not owed, f"{owed[0][0].name} has no run after {owed[0][1]}"
+
+    def called(self, run, call):
+        if run.root.cause == "AFTER":
+            got = call.context.upstream_run, period_of(call.context)
+            expected = run.root.shown.upstream, self._periods[run.root]
+            assert got == expected, f"{run} ran for {got}, not {expected}"

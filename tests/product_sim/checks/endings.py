@@ -1,0 +1,137 @@
+"""A run ends as its handlers did, or for a reason that the manual gives."""
+
+from tests.product_sim import site
+from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.executions import part_names, period_of
+from tests.product_sim.checks.requests import names_job
+from tests.product_sim.model import ms
+
+
+def hosts_done(run):
+    """The hosts on which a parent's work has succeeded, in its own child or in a covering one."""
+    done = {call.context.host for child in run.children for call in child.calls if call.result}
+    if run.times and not run.is_again:
+        for call in (call for other in run.life.runs for call in other.calls if call.result):
+            _, from_ms, to_ms, _ = period_of(call.context)
+            if from_ms and from_ms <= min(run.times) and max(run.times) < to_ms:
+                done.add(call.context.host)
+    return done
+
+
+def _is_lost(child):
+    """Whether a child was cancelled for good. A coalesced one counts as its covering child."""
+    if child.state != "CANCELLED" or "coalesced" not in child.shown.reason:
+        return child.state == "CANCELLED"
+    return any(
+        other.shown.part_name == child.shown.part_name
+        and other.state in ("FAILED", "CANCELLED")
+        and "coalesced" not in other.shown.reason
+        and other.shown.end_index >= child.shown.end_index
+        for other in child.life.runs
+    )
+
+
+class Successes(Check):
+    """Nothing is shown as succeeded that did not run, and what has succeeded is not run again."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._targets = {}  # the parts or hosts of each parent
+        self._succeeded = set()  # runs, each with a part or host
+
+    def assigned(self, run):
+        job = run.definition
+        if run.is_parent:
+            self._targets.setdefault(run, part_names(job) or site.hosts_of(job.queue))
+        assert (run.root, run.shown.part_name) not in self._succeeded, f"{run} runs again"
+
+    def ended(self, run):
+        if run.state != "SUCCEEDED":
+            return
+        self._succeeded.add((run.root, run.shown.part_name))
+        if not run.is_parent:
+            results = {call.token: call.result for call in run.calls}
+            returned = results.get(run.shown.last_token)
+            assert returned, f"{run} succeeded, but no handler did"
+            assert returned == run.shown.result, f"{run} shows the result of another call"
+            return
+        targets = self._targets[run]
+        if run.definition.each_host:
+            done = hosts_done(run)
+        else:
+            done = {
+                call.context.part for each in run.children for call in each.calls if call.result
+            }
+        needed = max(1, len(targets) - run.definition.tolerate)
+        assert len(done.intersection(targets)) >= needed, (
+            f"{run} succeeded with only {sorted(done)}"
+        )
+
+
+class Failures(Check):
+    """jobs.md and fan-out.md. `Needs` judges the runs that fail as `upstream-unmet`."""
+
+    def ended(self, run):
+        kind = run.shown.reason.partition(":")[0]
+        if run.state != "FAILED" or kind == "upstream-unmet":
+            return
+        if run.is_parent:
+            failed = [child for child in run.children if child.state == "FAILED"]
+            assert failed, f"{run} failed, but none of its children did"
+        elif kind == "host-absent":
+            is_served = run.shown.part_name in site.hosts_of(run.definition.queue)
+            assert not (is_served and self.sim.is_calm), f"the host of {run} is not absent"
+        elif self.sim.is_calm and run.shown.attempts[-1].outcome != "LEASE_EXPIRED":
+            last = run.calls[-1]
+            assert (last.ended, last.result) == (True, None), (
+                f"{run} failed, but its handler did not"
+            )
+
+
+class Cancellations(Check):
+    """A run is cancelled only by a user with a role for it, or by a policy of its job."""
+
+    def cancelled(self, run, before):
+        reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
+        is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
+        assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
+
+    def ended(self, run):
+        if run.lapsed:
+            deadline = run.definition.start_deadline
+            assert deadline, f"no start deadline applies to {run}"
+            assert not run.was_assigned, f"{run} lapsed after it was assigned"
+            due_ms = max([run.shown.due_time_ms, *run.times])
+            assert self.history.time_ms >= due_ms + ms(deadline), f"{run} lapsed early"
+        elif run.state == "CANCELLED" and not run.shown.cancel_requested:
+            assert any(map(_is_lost, run.children)), f"nobody cancelled {run}"
+
+    def _is_asked(self, run, before):
+        return any(
+            run.name in request.names
+            if request.method == "cancel_runs"
+            else names_job(request, run.life.name)
+            for request in self.history.asked(run.name, "cancel_runs", "cancel_matching")
+        )
+
+    def _is_skipped(self, run, before):
+        """pausing.md: `resume --skip` cancels held runs. Running attempts continue."""
+        asked = self.history.asked(run.name, "resume_job")
+        is_asked = any(each.skip and each.name == run.life.name for each in asked)
+        return is_asked and not run.is_running
+
+    def _is_backfill_over(self, run, before):
+        if run.root.cause != "BACKFILL" or run.is_running:
+            return False
+        asked = self.history.asked(run.name, "cancel_backfill")
+        return any(request.name == run.root.request.name for request in asked)
+
+    def _is_replaced(self, run, before):
+        """The overlap policy of the job, or of one host."""
+        life = run.life
+        if run.parent and run.definition.each_host:
+            host = run.shown.part_name
+            others = [each for each in life.unfinished.values() if each.shown.part_name == host]
+            return any(each is not run for each in others)
+        is_due = life.undecided(self.history.time_ms)
+        return life.definition.overlap_policy == "CANCEL_RUNNING" and is_due and before.last_token

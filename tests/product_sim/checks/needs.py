@@ -1,0 +1,130 @@
+"""pipelines.md: a run is released when its needs are met, not before, and without delay."""
+
+import itertools
+from collections import Counter
+
+from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.requests import names_job
+from tests.product_sim.definitions import nominal_times, period_ms
+from tests.product_sim.model import ms
+
+TICKS_MAX = 3  # for which a run may wait with its needs met
+
+
+def needed_times(life, times, need, upstream):
+    """The upstream times that the times of a job need, as one set for each reading of the manual.
+
+    It does not say which schedule gives the previous time after an edit, nor whether a time counts
+    that an upstream job has only in a `backfill --again` under a new schedule.
+    """
+    first_ms, last_ms = min(times), max(times)
+    periods = filter(None, map(period_ms, life.definitions))
+    starts = {(first_ms - 1) // period * period for period in periods}
+    starts.update(sorted(time for time in life.times if time < first_ms)[-1:])
+    scheduled = {*upstream.times, *upstream.undecided(last_ms)}
+    # Times before the upstream job existed are not required, but they do fill a window.
+    scheduled.update(
+        nominal_times(upstream.definitions[0], first_ms - 9_000, upstream.first_mark_ms)
+    )
+    repeated = {time for run in upstream.runs for time in run.times}
+    readings = []
+    for start_ms, every in itertools.product(starts, (scheduled, scheduled | repeated)):
+        known = sorted(time for time in every if time <= last_ms)
+        window = [time for time in known if time > start_ms] or known[-1:]
+        readings.append(set(window[-1:] if need.only == "last" else window))
+    return readings
+
+
+class Needs(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._ticks = Counter()
+        self._released = set()
+
+    def released(self, run):
+        self._released.add(run)
+        if not self._is_overridden(run):
+            unmet = self._unmet(run, set.intersection)
+            assert not unmet, f"{run} was released, but {unmet}"
+
+    def backfilled(self, run):
+        self._released.discard(run)
+
+    def retried(self, run, before, previous_definition):
+        if before.end_index:
+            self._released.discard(run)
+        if not run.shown.awaits_needs and self._is_overridden(run):
+            self._released.add(run)
+
+    def assigned(self, run):
+        if run.times and run.definition.needs:
+            assert run in self._released, f"{run} started without waiting for its needs"
+
+    def ended(self, run):
+        if run.state != "FAILED" or not run.shown.reason.startswith("upstream-unmet"):
+            return
+        jobs = run.definition, run.life.definition
+        timeout_ms = min(ms(job.needs_timeout) for job in jobs if job.needs)
+        has_timed_out = self.history.time_ms >= run.shown.due_time_ms + timeout_ms
+        fails_fast = any(need.on_failure == "fail" for need in run.life.definition.needs)
+        assert has_timed_out or fails_fast, f"{run} failed before its timeout"
+
+    def tick(self):
+        runs = self.history.runs.values() if self.sim.is_calm else ()
+        waiting = [run for run in runs if run.state == "PENDING" and run.shown.awaits_needs]
+        met = [run for run in waiting if not run.life.deleted and not self._unmet(run, set.union)]
+        self._ticks = Counter({run: self._ticks[run] + 1 for run in met})
+        for run, count in self._ticks.items():
+            assert count <= TICKS_MAX, f"{run} still waits, but its needs are met"
+
+    def _is_overridden(self, run):
+        return any(
+            request.ignore_needs
+            and (
+                run.name in request.names
+                if request.method == "retry_runs"
+                else names_job(request, run.life.name)
+            )
+            for request in self.history.asked(run.name, "retry_runs", "retry_matching")
+        )
+
+    def _unmet(self, run, combine):
+        """Describes the unmet needs: the certain ones, or with `set.union` all possible ones."""
+        found = []
+        for need in run.life.definition.needs:
+            upstream = self.history.jobs.get(need.job)
+            if upstream is None or not upstream.definition.schedules:
+                found.append(f"{need.job} is deleted or has no schedule")
+                continue
+            for time_ms in sorted(combine(*needed_times(run.life, run.times, need, upstream))):
+                is_strict = combine is set.union
+                is_met = _is_met_in_backfill(run.request, upstream, time_ms, is_strict=is_strict)
+                if is_met is None:
+                    is_met = _is_met(run, need, upstream, time_ms, is_strict=is_strict)
+                if not is_met:
+                    found.append(f"{need.job} at {time_ms} is {upstream.result_at(time_ms)}")
+        return found
+
+
+def _is_met_in_backfill(request, upstream, time_ms, *, is_strict):
+    """A run of `backfill --downstream` waits for that backfill's own upstream runs.
+
+    Returns None if the backfill does not decide the time.
+    """
+    if request is None or not request.downstream:
+        return None
+    own = [run for run in upstream.runs if run.request is request and time_ms in run.times]
+    if own:
+        return own[-1].state == "SUCCEEDED"
+    is_promised = request.again and request.name == upstream.name and time_ms in request.owed
+    return False if is_strict or is_promised else None
+
+
+def _is_met(run, need, upstream, time_ms, *, is_strict):
+    result = upstream.result_at(time_ms)
+    if time_ms <= upstream.first_mark_ms:
+        may_be_deleted = upstream.create_index > run.create_index  # the time of an earlier job
+        return not is_strict or (result in (None, "SUCCEEDED") and not may_be_deleted)
+    if result is None and time_ms in upstream.times:
+        return need.if_skipped == "ignore"
+    return result == "SUCCEEDED"

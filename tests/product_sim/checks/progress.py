@@ -1,0 +1,40 @@
+"""Late, never lost: a run that nothing holds back starts soon, and every run ends."""
+
+from collections import Counter
+
+from tests.product_sim.checks.check import Check
+
+TICKS_MAX = 6  # longer than a retry's backoff and than `host_wait`
+
+
+class Progress(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._ticks = Counter()  # by life
+
+    def assigned(self, run):
+        self._ticks[run.life] = 0
+
+    def ended(self, run):
+        self._ticks[run.life] = 0
+
+    def tick(self):
+        gates = self.sim.replicas.witness.gates.values()
+        is_free = self.sim.is_calm and not any(gate.paused for gate in gates)
+        for life in self.history.jobs.values():
+            runs = life.unfinished.values()
+            ready = [run for run in runs if self._is_ready(run)]
+            is_idle = is_free and ready and not any(run.is_running for run in runs)
+            self._ticks[life] = self._ticks[life] + 1 if is_idle else 0
+            assert self._ticks[life] <= TICKS_MAX, f"nothing holds back {ready}"
+
+    def _is_ready(self, run):
+        is_due = run.shown.due_time_ms <= self.history.now_ms
+        return is_due and not (run.is_held or run.shown.awaits_needs)
+
+    def evicted(self, run):
+        assert run.name not in run.life.unfinished, f"{run} was removed before it ended"
+
+    def awaited(self):
+        runs = (run for life in self.history.lives for run in life.unfinished.values())
+        return [f"{run} is {run.state}" for run in runs]

@@ -1,0 +1,73 @@
+"""schedules.md: each nominal time gets a run of its own, unless a policy says otherwise."""
+
+from tests.product_sim.checks.check import Check
+from tests.product_sim.definitions import nominal_times
+from tests.product_sim.model import ms
+
+PLANNING_MS = 300  # by which the leader's decision may be older than its entry
+
+
+def same_work(one, other):
+    fields = "handler", "payload", "queue", "params", "parts", "each_host"
+    return all(getattr(one, field) == getattr(other, field) for field in fields)
+
+
+class Schedules(Check):
+    def defined(self, life):
+        sent_ms = min((request.sent_ms for request in self.history.requests), default=0)
+        assert life.mark_ms <= self.history.time_ms, f"{life.name} skips times that are to come"
+        assert not life.undecided(sent_ms - 1), f"{life.name} applies to times before its edit"
+
+    def covers(self, run, times):
+        life, job = run.life, run.life.definition
+        assert run.shown.covers_to_ms in times, f"{run} is for no time of its job"
+        assert times[-1] <= self.history.time_ms, f"{run} was created early"
+        assert not any(life.times.get(each) for each in times), f"{run} repeats one of {times}"
+        assert not run.was_assigned, f"{run} covers further times after it was assigned"
+        assert same_work(run.definition, job), f"{run} covers times of another definition"
+        if life.paused and not any(end <= self.history.time_ms for end in life.pause_ends):
+            assert False in self._skips(life), f"{run} covers times of a pause"
+        if job.misfire_policy == "SKIP":
+            assert not self._is_late(job, times[0] + PLANNING_MS), f"{run} runs a missed time"
+        if run.times or len(times) > 1:
+            assert self._may_share(run, times), f"{run} covers times that need runs of their own"
+
+    def _may_share(self, run, times):
+        job = run.life.definition
+        if not run.times and job.misfire_policy == "LATEST":
+            return self._is_late(job, times[0])
+        is_full = len(self.history.waiting()) >= self.sim.limits["pending_runs"]
+        return is_full or job.overlap_policy in ("QUEUE_ONE", "CANCEL_RUNNING")
+
+    def decided(self, life, time_ms):
+        if life.times[time_ms] is None:
+            assert self._may_leave_out(life, time_ms), f"{life.name} has no run for {time_ms}"
+
+    def _may_leave_out(self, life, time_ms):
+        job, now_ms = life.definition, self.history.time_ms
+        if life.paused and (any(self._skips(life)) or self._is_edited(life)):
+            return True
+        if job.start_deadline and not job.needs and now_ms > time_ms + ms(job.start_deadline):
+            return True
+        if job.misfire_policy == "SKIP" and self._is_late(job, time_ms):
+            return True
+        newer = nominal_times(job, time_ms, now_ms)
+        is_beyond_limit = job.misfire_policy == "ALL" and len(newer) >= job.catchup_limit
+        if is_beyond_limit and self._is_late(job, time_ms):
+            return True
+        others = (run for run in life.unfinished.values() if run.shown.due_time_ms <= now_ms)
+        return job.overlap_policy == "SKIP" and not job.each_host and any(others)
+
+    def _is_late(self, job, time_ms):
+        return self.history.time_ms - time_ms > ms(job.misfire_grace)
+
+    def _skips(self, life):
+        """For each open request that resumes the job, whether it skips the paused period."""
+        asked = self.history.asked(life.name, "resume_job")
+        return [request.skip for request in asked if request.name == life.name]
+
+    def _is_edited(self, life):
+        return bool(self.history.asked(life.name, "apply_job", "apply_jobs"))
+
+    def awaited(self):
+        return [f"{life.name} fires late" for life in self.history.jobs.values() if not life.paused]

@@ -1,0 +1,208 @@
+"""Turns the records that entries store into the model, and tells the checks what has happened.
+
+The records give only the order of events and what users are shown. What a definition says comes
+from the user who wrote it, and what ran comes from the handlers.
+"""
+
+from tests.product_sim.definitions import nominal_times
+from tests.product_sim.model import ENDS, Life, Run
+from tests.scheduler_sim.process import Host
+from tocsin.types import Job
+
+_PLAIN = Job(name="", handler="")
+
+
+class History:
+    def __init__(self, sim):
+        self.index = 0
+        self.time_ms = 0  # of the newest entry
+        self.jobs = {}  # the lives that have not ended, by name
+        self.runs = {}  # those that have not been evicted, by name
+        self.lives = []
+        self.requests = []  # that have no answer yet
+        self.starts = []  # calls of handlers
+        self._lives = {}  # the newest of each name
+        self._grants = {}
+        self._sim = sim
+
+    @property
+    def now_ms(self):
+        return Host(self._sim.world).wall_ms()
+
+    def waiting(self):
+        """The runs that count toward `limits.pending_runs`."""
+        runs = (run for life in self._lives.values() for run in life.unfinished.values())
+        return [run for run in runs if run.state != "LEASED"]
+
+    def asked(self, name, *methods):
+        """The open requests of these kinds, by users who have a role for the job or run."""
+        return [
+            request
+            for request in self.requests
+            if request.method in methods and request.user.may_use(name)
+        ]
+
+    # From nodes
+
+    def applied(self, changes):
+        while self.index < changes.index:
+            self.index += 1
+            try:
+                self._apply()
+            except Exception as error:
+                self._sim.crashed(error)
+
+    def _apply(self):
+        stored, state = self._sim.replicas.apply(self.index), self._sim.replicas.witness
+        self.time_ms = state.time_ms
+        holds = {name: pause.hold_index for name, pause in state.pauses.items()}
+        # An entry in which a hold begins or ends counts as outside the hold.
+        for life in self.jobs.values():
+            if life.hold_index != holds.get(life.name):
+                life.hold_index = 0
+        for name, record in stored:
+            if name.count("/") == 2:
+                self._run_stored(name, record)
+            elif record is not None:
+                self._job_stored(record)
+        for life in self.jobs.values():
+            life.hold_index = holds.get(life.name, 0)
+            if life.name in holds and (until_ms := state.pauses[life.name].until_ms):
+                life.pause_ends.add(until_ms)
+        self._sim.check("entry_applied")
+
+    def _job_stored(self, job):
+        check, life = self._sim.check, self.jobs.get(job.name)
+        if job.deleted:
+            if life is not None:
+                self.jobs.pop(job.name).deleted = True
+                self._tell("deleted", life)
+            return
+        definition = self._sim.definitions[job.name, job.template.description]
+        if life is None:
+            life = Life(definition, job.mark_time_ms, self.index)
+            self.jobs[job.name] = self._lives[job.name] = life
+            life.paused = job.paused
+            self.lives.append(life)
+            self._tell("defined", life, _differences(definition))
+        life.changed_index = self.index
+        for time_ms in life.undecided(job.mark_time_ms):
+            life.times.setdefault(time_ms, None)
+            check("decided", life, time_ms)
+        life.mark_ms = job.mark_time_ms
+        if definition is not life.definition:
+            life.definition = definition
+            life.definitions.append(definition)
+            self._tell("defined", life, _differences(definition))
+        if job.paused != life.paused:
+            life.paused = job.paused
+            self._tell("paused" if job.paused else "resumed", life)
+
+    def _run_stored(self, name, shown):
+        if shown is None:
+            self._tell("evicted", self.runs.pop(name))
+            return
+        run = self.runs.get(name)
+        if run is None:
+            self._create(shown)
+            return
+        before, run.shown = run.shown, shown
+        run.life.changed_index = self.index
+        was_ended = str(before.state) in ENDS
+        if shown.hand_retry_count != before.hand_retry_count or (
+            was_ended and run.state not in ENDS
+        ):
+            self._restart(run, before)
+        elif run.times and shown.covers_to_ms != before.covers_to_ms:
+            self._cover(run, before.covers_to_ms)
+        if before.awaits_needs and not shown.awaits_needs:
+            self._tell("released", run)
+        if run.state == "LEASED" and str(before.state) != "LEASED":
+            run.was_assigned = True
+            self._grants[name, shown.last_token] = run, run.definition, shown
+            self._tell("assigned", run)
+        if shown.cancel_requested and not before.cancel_requested:
+            self._tell("cancelled", run, shown.reason, before)
+        if run.state in ENDS and not was_ended:
+            self._end(run)
+
+    def _create(self, shown):
+        child, life = shown.origin.child, self._lives[shown.job]
+        run = self.runs[shown.name] = Run(life, shown, child and self.runs[child.parent])
+        life.runs.append(run)
+        life.unfinished[run.name] = run
+        life.changed_index = self.index
+        if run.parent:
+            run.parent.children.append(run)
+        elif run.cause == "BACKFILL":
+            self._backfill(run)
+        elif run.cause in ("SCHEDULE", "MISFIRE"):
+            self._cover(run, shown.covers_from_ms - 1)
+        self._tell("created", run, shown.upstream)
+
+    def _cover(self, run, after_ms):
+        life = run.life
+        times = nominal_times(life.definition, max(after_ms, life.mark_ms), run.shown.covers_to_ms)
+        self._sim.note(
+            f"entry {self.index}: {run} covers {[each // 1_000 % 3_600 for each in times]}"
+        )
+        self._sim.check("covers", run, times)
+        run.times += times
+        life.times.update(dict.fromkeys(times, run))
+
+    def _backfill(self, run):
+        """backfill.md: a run for one time, with the job's current definition."""
+        time_ms = run.shown.nominal_time_ms
+        run.definition, run.times, run.was_assigned = run.life.definition, [time_ms], False
+        self._sim.check("backfilled", run)
+        if not run.is_again:
+            run.life.times[time_ms] = run
+
+    def _restart(self, run, before):
+        run.life.unfinished[run.name], run.queue_index = run, self.index
+        if run.parent and before.end_index:
+            run.definition = run.parent.definition
+        elif run.lapsed and run.times and not run.is_again:
+            self._backfill(run)
+        else:
+            previous = run.definition
+            run.definition = self._sim.definitions[run.life.name, run.shown.template.description]
+            self._tell("retried", run, run.definition.description, before, previous)
+        run.lapsed = False
+
+    def _end(self, run):
+        life = run.life
+        del life.unfinished[run.name]
+        run.lapsed = run.shown.reason == "start deadline passed"
+        if run.lapsed and not run.is_again:
+            life.times.update(dict.fromkeys(run.times))
+        elif not (run.is_again and run.state == "CANCELLED" and not run.was_assigned):
+            life.results.update(dict.fromkeys(run.times, run.state))
+        self._tell("ended", run, f"{run.state} {run.shown.reason}")
+
+    def _tell(self, event, subject, detail="", *args):
+        self._sim.note(f"entry {self.index}: {subject.name} {event} {detail}")
+        self._sim.check(event, subject, *args)
+
+    # From workers
+
+    def started(self, call):
+        call.result = None
+        self.starts.append(call)
+        if (grant := self._grants.pop((call.run, call.token), None)) is None:
+            self._sim.fail(f"{call.run} started with token {call.token}, which it was not granted")
+            return
+        run, call.definition, call.shown = grant
+        run.calls.append(call)
+        self._sim.check("called", run, call)
+
+    def returned(self, call):
+        call.result = b"%d" % self._sim.number()
+        return call.result
+
+
+def _differences(job):
+    """A definition for the trace."""
+    fields = (name for name in Job.__dataclass_fields__ if name != "name")
+    pairs = ((name, getattr(job, name)) for name in fields)
+    return ", ".join(f"{name}={value}" for name, value in pairs if value != getattr(_PLAIN, name))

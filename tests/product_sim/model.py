@@ -1,0 +1,91 @@
+"""What the oracle knows of jobs and runs. Times are UTC milliseconds."""
+
+from tests.product_sim.definitions import nominal_times
+
+ENDS = ("SUCCEEDED", "FAILED", "CANCELLED")
+
+
+def ms(time):
+    """A datetime or timedelta in milliseconds."""
+    return round((time.timestamp() if hasattr(time, "timestamp") else time.total_seconds()) * 1_000)
+
+
+class Life:
+    """A job from its creation to its deletion."""
+
+    def __init__(self, definition, mark_ms, index):
+        self.name = definition.name
+        self.definition = definition  # as its user wrote it
+        self.definitions = [definition]
+        self.first_mark_ms = self.mark_ms = mark_ms  # the times up to the mark are decided
+        self.times = {}  # each decided time, and the run that has it; None if it was left out
+        self.results = {}  # by time: the end of the run that ended last
+        self.runs = []  # with children, and with runs that were evicted
+        self.unfinished = {}  # by name
+        self.paused = self.deleted = False
+        self.pause_ends = set()  # every `until` that its pauses have had
+        self.hold_index = 0  # of the entry that began the hold
+        self.create_index = self.changed_index = index
+
+    def undecided(self, until_ms):
+        return nominal_times(self.definition, self.mark_ms, until_ms)
+
+    def result_at(self, time_ms):
+        """history.md, "Results in the ledger". None without a result."""
+        if any(time_ms in run.times for run in self.unfinished.values()):
+            return "UNFINISHED"
+        return self.results.get(time_ms)
+
+
+class Run:
+    """A run, from its creation until it is evicted."""
+
+    def __init__(self, life, shown, parent):
+        self.life = life
+        self.name = shown.name
+        self.shown = shown  # the record that users are shown
+        self.parent = parent
+        self.children = []
+        self.definition = (parent or life).definition
+        self.times = []  # of its own job, that it stands for
+        self.calls = []
+        self.request = None  # the trigger or backfill that created it
+        self.was_assigned = False
+        self.lapsed = False  # it missed its start deadline
+        self.create_index = self.queue_index = shown.create_index  # the latter moves with a retry
+
+    def __repr__(self):
+        return self.name
+
+    @property
+    def state(self):
+        return str(self.shown.state)
+
+    @property
+    def cause(self):
+        return str(self.shown.cause)
+
+    @property
+    def root(self):
+        return self.parent or self
+
+    @property
+    def is_again(self):
+        return self.cause == "BACKFILL" and "~" in self.name
+
+    @property
+    def is_parent(self):
+        return self.parent is None and bool(self.definition.parts or self.definition.each_host)
+
+    @property
+    def is_running(self):
+        """Whether a worker holds it, or one of its children."""
+        return any(run.shown.lease is not None for run in (self, *self.children))
+
+    @property
+    def is_held(self):
+        """pausing.md: a hold stops all runs but those that are triggered during it."""
+        since = self.life.hold_index
+        return bool(since) and not (
+            self.root.cause == "TRIGGER" and self.root.create_index >= since
+        )

@@ -1,0 +1,162 @@
+"""Plays one seed: two teams and an admin use a secured cluster, and the checks judge the result.
+
+Each seed enables only a few features and actions, so that those meet each other often.
+"""
+
+import contextlib
+
+from tests.product_sim import definitions, site
+from tests.product_sim.actions import ACTIONS, FAULTS, jobs, reads
+from tests.product_sim.checks import CHECKS
+from tests.product_sim.history import History
+from tests.product_sim.replicas import Replicas
+from tests.product_sim.users import User
+from tests.product_sim.workers import HostProcess
+from tests.scheduler_sim import simulation, workers
+from tests.scheduler_sim.network import Endpoint
+from tests.scheduler_sim.process import Loop
+from tocsin.access import AccessPolicy, NamespacePolicy
+from tocsin.errors import ApiError
+
+STEPS = 12
+SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
+
+
+def play(seed, *, checks=CHECKS, script=None, limits=None, verbose=False):
+    """Returns the finished simulation, or raises Violation.
+
+    Args:
+        script: takes the place of the random steps; it gets the simulation when workers are ready.
+        limits: take the place of the random ones.
+        verbose: print the trace, with the log lines of nodes and workers.
+    """
+    return Simulation(seed, checks, verbose, limits).play(script)
+
+
+class Simulation(simulation.Simulation):
+    package = "tests.product_sim"
+    history_type = History
+    expected_errors = ("alarm:", "alert:")  # a full limit raises both
+
+    def __init__(self, seed, checks, verbose, limits=None):
+        super().__init__(seed, checks, verbose)
+        rng = self.rng
+        self.features = rng.sample(definitions.FEATURES, rng.randint(2, 6))
+        chosen = rng.sample(site.JOBS, rng.randint(2, 4))
+        self.jobs = [name for name in site.JOBS if name in chosen]
+        self.limits = limits or site.limits(rng)
+        self.config = site.config(self.limits)
+        self.definitions = {}  # every one that a user wrote, by name and description
+        self.users = {}
+        self.tokens = {}  # of each team's workers
+        self._disturbed_time = 0.0
+
+    # For actions and checks
+
+    def user_of(self, job):
+        """Somebody who may change the job."""
+        return self.users["admin" if self.rng.random() < 0.2 else site.team_of(job)]
+
+    @property
+    def is_calm(self):
+        """Whether the same node has led, and every worker has been up, for a while."""
+        return self.world.now > self._disturbed_time + SETTLES_WITHIN
+
+    def act(self, action, job):
+        async def request():
+            with contextlib.suppress(ApiError):  # `Refusals` has judged it
+                await action(self, job)
+
+        self._actions.append(self.endpoint.loop.spawn(request()))
+        return self._actions[-1]
+
+    def do(self, action, job=None):
+        """Runs an action to its end."""
+        if not self.run_until(self.act(action, job).done):
+            self.fail(f"{action.__name__} did not end")
+            self.run_for(0)
+
+    def inject(self, fault):
+        self._disturbed_time = self.world.now + 1
+        super().inject(fault)
+
+    # Phases
+
+    def start(self):
+        self.note(f"features {self.features}, limits {self.limits}")
+        self.cluster = site.SecuredCluster(self)
+        self.replicas = Replicas(self)
+        self.endpoint = Endpoint(self, Loop(self))
+        self.users["admin"] = User(self, "admin", site.ROOT_TOKEN)
+        self.do(_onboard)
+        for node in self.cluster.nodes.values():
+            self.cluster.catch_up(node)
+        for host in site.HOSTS:
+            HostProcess(self, host)
+        self._tick()
+        self.run_until(
+            lambda: len(self.cluster.leader.group.dispatcher.workers()) == len(site.HOSTS)
+        )
+        self.run_for(1)
+
+    def random_steps(self):
+        rng = self.rng
+        actions, faults = (
+            rng.sample(ACTIONS, rng.randint(3, 7)),
+            rng.sample(FAULTS, rng.randint(0, 2)),
+        )
+        self.behaviours += rng.choices((workers.succeed, workers.take_time, workers.fail), k=3)
+        self.do(jobs.create_all)
+        for _ in range(STEPS):
+            job = rng.choice(self.jobs)
+            for action in rng.choices(actions, k=rng.randint(1, 2)):
+                self.act(action, job if rng.random() < 0.7 else rng.choice(self.jobs))
+            if faults and rng.random() < 0.2:
+                self.run_for(rng.choice((0, 0.01, 0.1)) * rng.random())
+                self.inject(rng.choice(faults))
+            # Some steps meet the jobs that fire on the next second.
+            to_second = max(0, 1 - self.world.now % 1 - rng.random() * 0.02)
+            self.run_for(rng.choice((rng.random() * 0.1, rng.random() * 3, to_second)))
+
+    def recover(self):
+        super().recover()
+        self.run_until(self._actions_done)
+        for job in self.jobs:
+            self.do(reads.audit, job)
+        self.replicas.compare_all()
+        self.run_for(0)
+
+    def _end_holds(self):
+        """Releases what is held, and stops each schedule once it has caught up, so all runs end."""
+        if self._actions_done():
+            for life in self.history.jobs.values():
+                if life.hold_index:
+                    self.act(_resume, life.name)
+                elif not life.paused and not life.undecided(self.history.now_ms - 1_000):
+                    self.act(_pause, life.name)
+
+    def _tick(self):
+        if self.cluster.leader is None or len(self.workers) < len(site.HOSTS):
+            self._disturbed_time = self.world.now
+        if not self._closed:
+            self.replicas.tick()
+        super()._tick()
+
+
+async def _onboard(sim, _):
+    admin = sim.users["admin"].client
+    teams = [NamespacePolicy(team, site.queues_of(team)) for team in site.TEAMS]
+    await admin.apply_access(AccessPolicy(namespaces=teams))
+    for team in site.TEAMS:
+        editor = await admin.create_token(f"{team}-editor", [f"editor:{team}"])
+        sim.users[team] = User(sim, team, editor.secret)
+        roles = [f"worker:{queue}" for queue in site.queues_of(team)]
+        sim.tokens[team] = (await admin.create_token(f"{team}-worker", roles)).secret
+
+
+async def _resume(sim, job):
+    await sim.users["admin"].resume_job(job)
+
+
+async def _pause(sim, job):
+    await sim.users["admin"].pause_job(job)

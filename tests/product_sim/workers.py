@@ -1,0 +1,17 @@
+"""The worker of each host, which records every call of a handler."""
+
+from tests.product_sim import site
+from tests.scheduler_sim.workers import WorkerProcess
+
+SLOTS = 64  # more than a history fills
+
+
+class HostProcess(WorkerProcess):
+    away_for = 1.0  # seconds from its end to its replacement
+
+    def __init__(self, sim, host):
+        queues = site.HOSTS[host]
+        super().__init__(sim, queues, host=host, slots=SLOTS, token=sim.tokens[queues[0]])
+
+    def _replace(self):
+        self._sim.later(self.away_for, HostProcess, self._sim, self.host)
