@@ -119,6 +119,7 @@ Lapse, after the start deadline    | `RUN_NOT_FOUND` | CANCELLED             | `
 AdvanceFence                       | `RUN_NOT_FOUND` | `FENCED`              | =                     | =                     | `FENCED`              | `FENCED`      | `FENCED`      | `FENCED`
 AdvanceFence, stale token          | `RUN_NOT_FOUND` | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`      | `FENCED`      | `FENCED`
 RetryRuns                          | `RUN_NOT_FOUND` | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_SUCCEEDED` | PENDING     | PENDING
+RescheduleRun, not triggered       | `RUN_NOT_FOUND` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED` | `RUN_NOT_TRIGGERED`
 MoveRuns                           | =               | =                     | =                     | =                     | =                     | =             | =             | =
 MoveRuns, after a new handler      | =               | =                     | =                     | =                     | PENDING               | =             | =             | =
 ReleaseRuns, without needs         | = | = | = | = | = | = | = | =
@@ -524,6 +525,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "AdvanceFence": lambda m: c.AdvanceFence(FIRST, token(m), "r", 60_000),
     "AdvanceFence, stale token": lambda m: c.AdvanceFence(FIRST, token(m) - 1, "r", 60_000),
     "RetryRuns": lambda m: c.RetryRuns(m.request(), (FIRST,)),
+    "RescheduleRun, not triggered": lambda m: c.RescheduleRun(m.request(), FIRST, 1_000, 0),
     "MoveRuns": lambda m: c.MoveRuns(m.request(), (FIRST,)),
     "MoveRuns, after a new handler": move_after_edit,
     "ReleaseRuns, without needs": lambda m: c.ReleaseRuns((FIRST,), m.state.index, ()),

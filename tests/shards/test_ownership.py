@@ -68,6 +68,7 @@ def commands_about_a(change):
         c.CancelRuns(KEY, ("b/job/x", RUN), ""),
         c.RetryRuns(KEY, ("b/job/x", RUN)),
         c.MoveRuns(KEY, ("b/job/x", RUN)),
+        c.RescheduleRun(KEY, RUN, 0, 0),
         c.SweepRuns(KEY, False, ("b/job/x", RUN), "", True),
         c.ReleaseRuns((RUN,), 1, ()),
         c.EndChildren((RUN,), 1, ""),

@@ -192,6 +192,18 @@ class TriggerJob(Command, frozen=True, tag=7):
     at_time_ms: Annotated[int, Since(6)] = 0
     params: Annotated[bytes, Since(6)] = b""  # see `Origin.params`
     version: Annotated[int, Since(6)] = 0  # of the job that its input was checked against; 0: none
+    default_args: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.default_args`
+
+
+class RescheduleRun(Command, frozen=True, tag=210):
+    """Changes the due time of a triggered run that has not started. Times are as in a trigger."""
+
+    schema: ClassVar[int] = 7
+
+    request: RequestKey
+    name: str
+    delay_ms: int
+    at_time_ms: int
 
 
 class Fire(Command, frozen=True, tag=8):
@@ -954,6 +966,7 @@ AnyCommand = (
     | AdvanceFence
     | RetryRuns
     | MoveRuns
+    | RescheduleRun
     | AdvanceParent
     | EndChildren
     | JoinHost

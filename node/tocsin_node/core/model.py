@@ -568,6 +568,8 @@ class Origin(Record, frozen=True):
     rerun: Annotated[int, Since(6)] = 0  # id of the backfill with downstream jobs that made it
     params: Annotated[bytes, Since(6)] = b""  # a trigger's final values, as a JSON object
     child: Annotated[Child | None, Since(6)] = None
+    # The arguments in `payload` that were copied from the job, and not given by the trigger.
+    default_args: Annotated[tuple[str, ...], Since(7)] = ()
 
     @property
     def input_bytes(self) -> int:

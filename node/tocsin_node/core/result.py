@@ -30,6 +30,8 @@ class Reason(enum.StrEnum):
     BLOCKED = "BLOCKED"  # another run excludes this one now
     RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only failed or cancelled runs can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
+    RUN_STARTED = "RUN_STARTED"  # its due time can no longer change
+    RUN_NOT_TRIGGERED = "RUN_NOT_TRIGGERED"  # a schedule or another run sets its due time
     RUN_IS_CHILD = "RUN_IS_CHILD"  # it is retried through its parent
     PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
     PARAMS_CHANGED = "PARAMS_CHANGED"  # the current definition does not allow the run's values

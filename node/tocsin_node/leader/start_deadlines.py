@@ -63,9 +63,9 @@ class Deadlines(LeaderLoop):
                 self._wake.set()
             # Entries of cancelled runs would otherwise stay until their time, up to a year ahead.
             if len(self._due) > 2 * len(state.waiting) + BATCH_MAX:
-                live = sorted(each for each in self._due if each[1] in state.waiting)
-                latest = {run: ms for ms, run in live}
-                self._due = sorted((ms, run) for run, ms in latest.items())
+                live = {each for _, each in self._due if each in state.waiting}
+                current = ((rules.deadline_ms(state, state.runs[each]), each) for each in live)
+                self._due = sorted((ms, each) for ms, each in current if ms is not None)
 
     async def _pass(self) -> None:
         """Proposes to end the overdue runs, or sleeps until the next deadline."""

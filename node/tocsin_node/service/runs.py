@@ -699,7 +699,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "allow; retry it with its own definition, or trigger the job again",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
         "count; retry it with its job's current definition",
-        Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",
+        Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending, or "
+        "their payloads are too large",
     }
     rejected = Rejected(reason, messages.get(reason, str(reason)), {"run": name})
     return status.to_status(status.of_rejected(rejected))

@@ -379,6 +379,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
     if command.params:
         begins = replace(begins[0], params=command.params), begins[1]
+    if command.default_args:
+        begins = replace(begins[0], default_args=command.default_args), begins[1]
     if command.trace is not None:
         begins = replace(begins[0], trace=command.trace), begins[1]
     if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:

@@ -1,4 +1,4 @@
-"""Checks a run's stored input against its job's current parameters.
+"""Fits a run's stored input to its job's current parameters and arguments.
 
 The checks are those of a trigger, in `tocsin.params`. Rules cannot call the client, which may
 change between releases, so they are repeated here, and a test keeps the two equal.
@@ -10,10 +10,12 @@ import json
 import math
 import re
 from datetime import date
+from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
-from tocsin_node.core.model import JobSpec, Param, Run
+from tocsin_node.core.model import JobSpec, Origin, Param, Run
 
 BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})  # they take no arguments
 _BRACKETS_MAX = 500
@@ -74,12 +76,45 @@ def _text(value: object) -> str:
 
 
 def _arguments(run: Run) -> dict[str, object]:
-    """The members of a run's own payload, if that is a JSON object."""
-    payload = run.origin.payload or b"{}"
+    """The arguments that a run's trigger gave."""
+    members = _members(run.origin.payload, object) or {}
+    for name in run.origin.default_args:
+        members.pop(name, None)
+    return members
+
+
+def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
+    """A run's origin, with the trigger's own arguments on top of a new definition's.
+
+    An argument of the old definition that the trigger left out of its payload stays out.
+    """
+    origin = run.origin
+    if origin.payload is None or old.payload == new.payload:
+        return origin
+    if old.handler in BUILT_IN_HANDLERS or new.handler in BUILT_IN_HANDLERS:
+        return origin
+    own, before, after = (
+        _members(each, msgspec.Raw) for each in (origin.payload, old.payload, new.payload)
+    )
+    if own is None or before is None or after is None:
+        return origin
+    omitted = before.keys() - own.keys()
+    for name in origin.default_args:
+        own.pop(name, None)
+    defaults = {name: after[name] for name in after if name not in own and name not in omitted}
+    if not defaults and not origin.default_args:
+        return origin
+    payload = msgspec.json.encode(defaults | own)
+    return replace(origin, payload=payload, default_args=tuple(defaults))
+
+
+def _members(payload: bytes | None, kind: Any) -> dict[str, Any] | None:
+    """The members of a JSON object, decoded as `kind`; None for any other payload."""
+    payload = payload or b"{}"
     # The depth at which decoding fails depends on the stack, which differs between replicas.
     if payload.count(b"[") + payload.count(b"{") > _BRACKETS_MAX:
-        return {}
+        return None
     try:
-        return msgspec.json.decode(payload, type=dict[str, object])
+        return msgspec.json.decode(payload, type=dict[str, kind])
     except (msgspec.DecodeError, UnicodeError):
-        return {}
+        return None

@@ -35,6 +35,7 @@ from tocsin_node.core.model import (
     Cause,
     Family,
     Lease,
+    Origin,
     Outcome,
     Overlap,
     Request,
@@ -498,7 +499,21 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
     if is_split and not children.may_take(state, run, spec):
         return Reason.PARTS_CHANGED
-    return None if state.schema < 7 or params.fits(run, spec) else Reason.PARAMS_CHANGED
+    if state.schema < 7:
+        return None
+    if not params.fits(run, spec):
+        return Reason.PARAMS_CHANGED
+    added_bytes = _current_origin(state, run).input_bytes - run.origin.input_bytes
+    is_full = capacity.refusal(state, shares.PAYLOADS, run.name, added_bytes) is not None
+    return Reason.QUOTA_EXCEEDED if is_full else None
+
+
+def _current_origin(state: State, run: Run) -> Origin:
+    """A run's origin under its job's current definition."""
+    job = state.jobs[run.job]
+    if state.schema < 7 or run.payload is None or run.version == job.version:
+        return run.origin
+    return params.with_current_args(run, state.spec_of(run), job.spec)
 
 
 def _has_room(state: State, run: Run) -> bool:
@@ -522,7 +537,8 @@ def _requeue(state: State, run: Run, current_definition: bool) -> None:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
             # The new handler or payload may not understand the old one's checkpoint.
             again = changed(again, checkpoint=b"")
-        again = replace(again, version=job.version, template=job.template)
+        origin = _current_origin(state, run)
+        again = replace(again, version=job.version, template=job.template, origin=origin)
         release_version(state, run)
     put_run(state, again)
 

@@ -43,6 +43,17 @@ def put_run(state: State, run: Run) -> None:
     ENTER[run.stage.state](state, own, run)
 
 
+def put_rescheduled(state: State, run: Run) -> None:
+    """Stores a pending, triggered run whose due time has changed."""
+    own, before = state.index_for(run), state.runs[run.name].origin
+    if own.deferred is not None and before.is_deferred:
+        own.deferred.remove(before.due_time_ms)
+    if run.origin.is_deferred:
+        own.deferred = own.deferred or SortedInts()
+        own.deferred.add(run.origin.due_time_ms)
+    put_run(state, run)
+
+
 def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
     """Sorts runs by stored values, so that a restored replica gets the same order as a live one."""
 

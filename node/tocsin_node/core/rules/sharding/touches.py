@@ -58,7 +58,7 @@ NAMES: dict[type, _Names] = {
         lambda state, command: [command.name],
         *(c.CreateJob, c.UpdateJob, c.DeleteJob, c.PauseJob, c.ResumeJob, c.TriggerJob),
         *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
-        *(c.SetCalendar, c.DeleteCalendar),
+        *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun),
     ),
     **_rows(
         lambda state, command: [command.run],

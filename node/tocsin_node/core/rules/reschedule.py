@@ -1,0 +1,48 @@
+"""Changes the due time of a triggered run that has not started."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import RescheduleRun
+from tocsin_node.core.model import Cause, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks, overdue
+from tocsin_node.core.store.runs import put_rescheduled
+from tocsin_node.core.store.state import State
+
+
+def reschedule_run(state: State, command: RescheduleRun) -> Result:
+    """Returns the run. Its start and finish deadlines count from the new due time."""
+    key = command.request
+    if (known := checks.known_request(state, key, state.runs, command.name)) is not None:
+        return known
+    if (refused := cannot_reschedule(state, command)) is not None:
+        return refused
+    run = state.runs[command.name]
+    due_ms = max(state.time_ms + command.delay_ms, command.at_time_ms)
+    # A run that is due, and stays due, keeps its place in its queue.
+    if max(due_ms, run.ready_time_ms) > state.time_ms:
+        run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
+        run = changed(run, ready_time_ms=due_ms, revision=state.index)
+        put_rescheduled(state, run)
+        if run.template.finish_within_ms:
+            overdue.watch(state, run)
+    checks.remember(state, key, run.name)
+    return Applied(run)
+
+
+def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
+    run = state.runs.get(command.name)
+    if run is None:
+        return checks.no_run(command.name)
+    if run.cause is not Cause.TRIGGER or run.origin.child is not None:
+        reason, problem = Reason.RUN_NOT_TRIGGERED, "was not created by a trigger"
+    elif checks.ended(run):
+        reason, problem = Reason.RUN_FINISHED, "has already ended"
+    elif run.last_token:
+        reason, problem = Reason.RUN_STARTED, "has already started"
+    else:
+        return None
+    message = f"run {run.name} {problem}, so it cannot be rescheduled; trigger a new run"
+    return Rejected(reason, message, {"run": run.name})
