@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from scripts.write_release_cluster import write_cluster
+from scripts.write_release_shards import write_shards
 
 from tests.release.single_node import metrics_after_use, single_node
 from tests.support.released import RELEASES, ROOT, V0_1, Release, extract, python
@@ -49,7 +50,17 @@ def save_cluster(release: Release, released: dict[str, str], folder: Path) -> No
         write_cluster(release.data / "secured.tar.gz", released, folder)
 
 
-PARTS = {"interface": save_interface, "data": save_data, "cluster": save_cluster}
+def save_shards(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release.schema >= 6:
+        write_shards(release.data / "sharded.tar.gz", released, folder)
+
+
+PARTS = {
+    "interface": save_interface,
+    "data": save_data,
+    "cluster": save_cluster,
+    "shards": save_shards,
+}
 
 
 def main(version: str, *parts: str) -> None:

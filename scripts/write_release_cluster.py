@@ -20,7 +20,10 @@ from tocsin_node.verify.scratch import Scratch
 TOCSIN = """
 import datetime
 from tocsin.cli import main
-from tocsin_node import certs
+try:
+    from tocsin_node.security import certs
+except ImportError:  # before 0.3.0
+    from tocsin_node import certs
 validity = tuple(datetime.datetime(year, 1, 1, tzinfo=datetime.UTC) for year in (2000, 2300))
 certs._validity = lambda days, now=None: validity
 main()

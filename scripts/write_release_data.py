@@ -13,6 +13,7 @@ import shutil
 import sys
 from pathlib import Path
 from typing import Any, get_args
+from unittest import mock
 
 import msgspec
 from msgspec.structs import replace
@@ -41,13 +42,21 @@ else:
 
     MODULES = (m, c, pack, snapshot, access)
 
+if c.SCHEMA >= 6:
+    from tocsin_node.core import copies, movement, rerun, sharding, transfer
+    from tocsin_node.core.rules import notifications
+    from tocsin_node.core.store import access as access_store
+    from tocsin_node.core.store import retention, transfers
+
+    MODULES += (copies, movement, rerun, sharding, retention, transfers)
+
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
 ZONE = "Europe/Berlin"
 EVERY = (m.Schedule(m.ScheduleKind.EVERY, every_ms=10_000),)
 LIMITS = m.Limits(5_000, 4_000, 3_000, 30, 2_000, 90 * m.DAY_MS, 31 * m.DAY_MS, 900, m.DAY_MS, 800)
 # Base classes, and records that are stored only as the columns or rows of another type.
-NOT_STORED = {"Record", "_Indexed", "Command", "Group", "_Section"}
+NOT_STORED = {"Record", "_Indexed", "Command", "ShardCommand", "Group", "_Section"}
 NOT_STORED |= {"Job", "Phase", "Run", "Request"}
 
 
@@ -126,6 +135,8 @@ class History:
     async def play(self, namespace: str, tzdata: str) -> None:
         self.namespace, self.operations = namespace, []
         await self.begin_term()
+        if c.SCHEMA >= 6:  # The switch records where the results of existing jobs begin.
+            await self.create("before-the-switch")
         await self.do(c.UseSchema(c.SCHEMA))
         if c.SCHEMA >= 5:
             policy = access.NamespacePolicy(namespace, ("default", namespace), ("s3/",), 900, 800)
@@ -143,6 +154,13 @@ class History:
         if c.SCHEMA >= 5:
             await self.added_fields()
             await self.access()
+        if c.SCHEMA >= 6:
+            await self.pipelines()
+            await self.fan_out()
+            await self.pauses()
+            await self.sign_ins()
+            await self.evictions()
+            await self.shards()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -260,6 +278,9 @@ class History:
         await self.do(c.Lapse(*self.state.runs_by_job.get(job, ())))
 
     async def limits(self) -> None:
+        if c.SCHEMA >= 6 and self.state.sharding.is_sharded:  # A queue needs an anchor first.
+            closed = await self.do(c.CloseQueue(self.namespace))
+            await self.do(c.OpenQueue(self.namespace, closed, self.namespace))
         for kind in (m.ScopeKind.QUEUE, m.ScopeKind.NAMESPACE):
             await self.do(c.SetGate(self.key(), kind, self.namespace, 0, 50, 600, 70, 2_000))
             await self.do(
@@ -305,7 +326,8 @@ class History:
 
     async def notifications(self) -> None:
         job = await self.create("watched", must_succeed_within_ms=5_000)
-        await self.create("subscription", notify=m.Notify(tuple(sorted(m.EventKind)), (job,)))
+        events = sorted(getattr(m, "RELEASED_EVENTS", m.EventKind))
+        await self.create("subscription", notify=m.Notify(tuple(events), (job,)))
         run = await self.trigger(job)
         await self.fail(run, retryable=True)
         await self.fail(run)
@@ -319,7 +341,7 @@ class History:
         await self.fail(await self.trigger(job))
         await self.begin_term(replace(LIMITS, pending_runs=1))  # drops the next event
         self.now_ms += 5_000
-        await self.do(c.RaiseAlert(*self.at(job)[:2]))
+        await self.do(c.RaiseAlert(*self.at(job)[:2]))  # From schema 6, it has reserved room.
         await self.begin_term()
 
     async def backfills(self) -> None:
@@ -387,6 +409,182 @@ class History:
         for token in (session, closed):
             await self.do(c.OpenSession(key(), replace(token, parent=kept.id)))
         await self.do(c.CloseSession(key(), closed.id), c.RecordAction(key(), "n1"))
+
+    async def succeed(self, run: str, result: bytes = b"") -> None:
+        await self.do(c.Complete(*await self.grant(run), m.AttemptOutcome.SUCCEEDED, result))
+
+    def runs_of(self, job: str) -> list[str]:
+        return list(self.state.runs_by_job.get(job, ()))
+
+    async def pipelines(self) -> None:
+        options = {"schedules": EVERY, "overlap": m.Overlap.ALLOW}
+        up = await self.create("upstream", keep_runs=1, **options)
+        need = m.Need(up, only_last=True, offset_ms=1, ignore_skipped=True, fail_fast=True)
+        down = await self.create("downstream", needs=(need,), needs_timeout_ms=60_000, **options)
+        await self.create("inheriting", after=(m.After(up),))
+        for step in range(4):
+            self.now_ms += 10_000
+            await self.do(self.fire(up), self.fire(down))
+            run, waiting = self.runs_of(up)[-1], self.runs_of(down)[-1]
+            time_ms = self.state.runs[run].nominal_time_ms
+            if step in (0, 1):
+                await self.fail(run)
+                await self.do(c.FailUnmet(waiting, self.state.index, "its upstream run failed"))
+            elif step == 2:
+                await self.succeed(run)
+                times = (c.NeededTimes(up, time_ms - 10_000, time_ms),)
+                await self.do(c.ReleaseRuns((waiting,), self.state.index, times))
+        await self.do(c.RetryRuns(self.key(), (self.runs_of(down)[0],), ignore_needs=True))
+        parts = tuple(
+            rerun.RerunJob.of(name, self.at(name)[1], [self.state.runs[each].nominal_time_ms])
+            for name, each in ((up, run), (down, waiting))
+        )
+        order = up, self.at(up)[1], time_ms, time_ms, 2, 2, "rerun", parts
+        change = await self.do(c.BeginBackfill(self.key(), *order))
+        await self.do(c.RerunTimes(change.id, down, 0, 1))
+
+    async def fan_out(self) -> None:
+        queue, labels = self.namespace, (("zone", "a"),)
+        await self.do(*(c.JoinHost(f"h{n}", (queue,), "principal", labels) for n in range(3)))
+        await self.do(c.HostsAbsent(((queue, "h1"),), self.state.index, False))
+        await self.do(c.RemoveHost(self.key(), "h2", queue))
+        hosts = m.FanOut(labels=labels, host_wait_ms=5_000, jitter_ms=3)
+        job = await self.create("each-host", schedules=EVERY, queue=queue, fan_out=hosts)
+        self.now_ms += 10_000
+        await self.do(self.fire(job))
+        (parent,) = self.runs_of(job)
+        await self.do(c.AdvanceParent(parent))
+        await self.do(c.EndChildren((f"{parent}@h1",), self.state.index, "absent", True, True))
+        job = await self.create("parts", fan_out=m.FanOut(3, ("a", "b", "c"), (), 2, 1))
+        parent = await self.trigger(job)
+        await self.do(c.AdvanceParent(parent))
+        await self.succeed(f"{parent}@a")
+        await self.fail(f"{parent}@b")
+
+    async def pauses(self) -> None:
+        param = m.Param("rows", "INTEGER", "5", ("5", "7"), 1.0, 9.0, "how many")
+        job = await self.create("held", schedules=EVERY, params=(param,), uncounted_drains=2)
+        later = {"delay_ms": m.DAY_MS, "at_time_ms": START_MS, "params": b'{"rows":"7"}'}
+        later["version"] = self.state.jobs[job].version
+        run = (await self.do(c.TriggerJob(self.key(), job, None, **later))).name
+        moved = replace(self.state.jobs[job].spec, queue=self.namespace)
+        await self.do(
+            c.UpdateJob(self.key(), *self.at(job), moved, *self.plan(planner.settle, job))
+        )
+        await self.do(c.MoveRuns(self.key(), (run,)))
+        planned, until_ms = self.plan(planner.settle, job), START_MS + 9_000 * m.DAY_MS
+        await self.do(c.PauseJob(self.key(), *self.at(job), "hold", *planned, True, until_ms))
+        await self.create("start-paused", start_paused=True)
+
+        job = await self.create("braked", finish_within_ms=1_000, pause_after_failures=2)
+        events = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY}))
+        await self.create("streaks", notify=m.Notify(events, after_failures=2))
+        await self.create("summaries", notify=m.Notify(events, (job,), summary_ms=60_000))
+        await self.do(c.ReportAlarms(self.namespace, 1, "an alarm"))
+        run = await self.trigger(job)
+        self.now_ms += 1_000
+        await self.do(c.RaiseOverdue(run))
+        await self.fail(run)
+        await self.fail(await self.trigger(job))
+        await self.trigger(job)
+        if self.namespace == "first":  # The snapshot stores the result, so nothing replays this.
+            with mock.patch.object(notifications, "WAITING_MAX", 1):
+                await self.do(c.ReportAlarms("dropped", 1, "nobody has room for it"))
+
+    async def sign_ins(self) -> None:
+        name, roles = f"{self.namespace}-team", (f"editor:{self.namespace}",)
+        binding = access.Binding(name, "corp", ((access.GROUP, name),), roles)
+        actor = access.Actor(access.ROOT, "0" * 16, "ApplyAccess", True)
+        command = c.ApplyAccess(replace(self.key(), actor=actor), bindings=(binding,))
+        most = 2 if self.namespace == "first" else access_store.EVENTS_MAX  # as in `pauses`
+        with mock.patch.object(access_store, "EVENTS_MAX", most):
+            await self.do(command)
+        bound = (access.BoundRoles(name, self.state.index, roles),)
+        for who in "ann", "bob":
+            sha256 = c.digest(name, who).hex() * 2
+            session = access.SignInSession(sha256, f"oidc:{who}", who, "corp", bound)
+            await self.do(c.SignIn(session, 3_600_000))
+        await self.do(c.EndSessions(self.key(), "bob", "corp"))
+
+    async def evictions(self) -> None:
+        """Fills each shared limit, so that runs are shelved, spared and released."""
+        job = await self.create("evicted", overlap=m.Overlap.ALLOW)
+        for _ in range(3):
+            await self.succeed(await self.trigger(job), b"result")
+        await self.do(c.SetByteLimits(m.ByteLimits(self.state.usage.output_bytes - 12)))
+        await self.do(c.SetByteLimits(m.ByteLimits(2**22, 2**23, 2**24)))
+        counts = {
+            "finished_runs": len(self.state.finished),
+            "request_ids": len(self.state.requests),
+        }
+        await self.begin_term(replace(LIMITS, **{name: n - 3 for name, n in counts.items()}))
+        await self.trigger(job)
+        await self.begin_term()
+        # A newer success releases the runs that were spared as their job's last.
+        for name in sorted(self.state.jobs):
+            if name.endswith(("/batch-0", "/batch-2")) and name.startswith(self.namespace):
+                await self.succeed(await self.trigger(name), b"newer")
+
+    async def shards(self) -> None:
+        """Moves a namespace to a new shard and back. Only this side of the moves is played."""
+        shard = max(self.state.sharding.shards, default=0) + 1
+        await self.do(c.AddShard(shard, 10 * shard), c.RecordOldWorkers((self.namespace,)))
+        await self.do(c.SetShardState(shard, sharding.ShardState.ACTIVE))
+        await self.do(c.FoundShard(shard, 10 * shard), rejected=True)
+        await self.do(
+            c.CopyRows(0, 1, 1, (copies.Row("auth", "enabled", b"\xc3"),), True), rejected=True
+        )
+        await self.do(c.CopyChecked(1))
+        own, self.namespace = self.namespace, f"{self.namespace}-moved"
+        names = (self.namespace,)
+        placement = await self.do(c.PlaceNamespace(self.namespace, 0))
+        await self.do(c.AdoptNamespace(self.namespace, placement.epoch))
+        await self.trigger(await self.create("job"))
+        if self.state.moves.arrival is not None:
+            await self.activate()
+
+        async def depart(names: tuple[str, ...], *steps: str) -> int:
+            epoch = await self.do(c.BeginMove(names, 0, shard, True, (("tied", "why"),), 1))
+            await self.do(c.BeginDeparture(epoch, names, shard, True))
+            for step in steps:
+                await advance(epoch, step)
+            return epoch
+
+        async def advance(epoch: int, step: str) -> None:
+            tries = self.state.moves.departure.tries
+            await self.do(c.AdvanceDeparture(epoch, movement.Step(step), tries))
+
+        epoch = await depart((own,) if own == "first" else names, "quiet", "waiting")
+        await self.do(c.AbortDeparture(epoch, "why", True))
+        await self.do(c.ReportMove(epoch, movement.MoveState.ABORTED, "why", True))
+        epoch = await depart(names, "quiet", "sealed")
+        pieces = list(filter(None, transfer.export(self.state, names)))
+        for step in "released", "purging", "ended":
+            await advance(epoch, step)
+        await self.do(c.ReportMove(epoch, movement.MoveState.MOVED, "", True))
+
+        for outcome in movement.MoveState.FAILED, movement.MoveState.MOVED:
+            epoch, digest = await self.do(c.BeginMove(names, shard, 0)), b""
+            await self.do(c.BeginArrival(epoch, names, shard))
+            for number, piece in enumerate(pieces):
+                await self.do(c.StagePiece(epoch, number, piece))
+                digest = transfer.chain(digest, piece)
+            await self.do(c.VerifyArrival(epoch, digest))
+            if outcome is movement.MoveState.FAILED:
+                await self.do(c.DiscardArrival(epoch, shard))
+            await self.do(c.ReportMove(epoch, outcome, "", True))
+        await self.do(c.SetShardState(shard, sharding.ShardState.REMOVED))
+        if own != "first":  # The first copy stays staged until after the snapshot.
+            await self.activate()
+        await self.do(c.BeginExclusive(movement.ExclusiveKind.BACKUP, "ended", 1_000))
+        await self.do(c.EndExclusive(movement.ExclusiveKind.BACKUP, "ended"))
+        await self.do(c.BeginExclusive(movement.ExclusiveKind.TZDATA, "lapsed", 1_000))
+        self.namespace = own
+
+    async def activate(self) -> None:
+        epoch = self.state.moves.arrival.epoch
+        while not await self.do(c.ActivateArrival(epoch, self.now_ms - 7, self.now_ms - 100)):
+            pass
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

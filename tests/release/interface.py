@@ -22,7 +22,7 @@ from tocsin.cli import cli
 from tocsin_node import config
 
 BARE_NODE = '{id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7201"}'
-SECTIONS = ("raft", "scheduler", "leases", "retry", "limits", "log", "web")
+SECTIONS = ("raft", "scheduler", "leases", "retry", "limits", "log", "metrics", "web")
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 PROTOCOLS = {
     f"__{name}__"
@@ -171,6 +171,9 @@ def config_interface(file):
             found[f"nodes.{key}"] = {"value": value}
     if getattr(full, "auth", None):
         found["auth.admins"] = {"value": list(full.auth.admins)}
+    for issuer in getattr(full, "issuers", ()):
+        for key, value in issuer.model_dump(mode="json", by_alias=True).items():
+            found[f"issuers.{key}"] = {"value": value}
     for section in filter(lambda name: hasattr(full, name), SECTIONS):
         values, defaults = (
             getattr(each, section).model_dump(mode="json", by_alias=True) for each in (full, bare)

@@ -30,16 +30,26 @@ MINUTE_MS = 60_000
 JOBS = 4  # in each namespace
 QUEUES, HOSTS = ("default", "batch"), ("h1", "h2", "h3")
 NO_REQUEST = c.RequestKey("", b"")
+# How often each step is taken. A seed's theme changes some weights, to reach rarer states.
+WEIGHTS = {"tick": 12, "work": 14, "lead": 14, "define": 3, "pause_or_resume": 4, "trigger": 4}
+WEIGHTS |= {"cancel": 2, "retry": 4, "begin_backfill": 3, "change_hosts": 2, "delete": 0.4}
+WEIGHTS |= {"limit": 0.5}
+THEMES = {
+    "mixed": {},
+    "fan-out": {"pause_or_resume": 10, "trigger": 10, "tick": 7, "lead": 20, "begin_backfill": 0},
+    "crowded": {"work": 2, "cancel": 6, "retry": 8},
+    "covered": {"begin_backfill": 10, "retry": 8, "tick": 5, "define": 1, "trigger": 0},
+}
 
 
 class Shard:
     """One log, with the commands of its users, its workers and its leader."""
 
-    def __init__(self, rng, namespaces):
-        self.rng, self.namespaces = rng, namespaces
+    def __init__(self, rng, theme, namespaces):
+        self.rng, self.theme, self.namespaces = rng, theme, namespaces
         self.state, self.log, self.now_ms = State(), [], START_MS
         limits = m.Limits(
-            pending_runs=rng.choice((15, 40, 1_000)),
+            pending_runs=15 if theme == "crowded" else rng.choice((40, 1_000)),
             runs_per_job=rng.choice((2, 8)),
             finished_runs=rng.choice((25, 1_000)),
             request_ids=30,
@@ -55,22 +65,9 @@ class Shard:
         return result.value if isinstance(result, Applied) else None
 
     def play(self, steps):
-        weights = {
-            self.tick: 12,
-            self.work: 14,
-            self.lead: 14,
-            self.define: 3,
-            self.pause_or_resume: 4,
-            self.trigger: 4,
-            self.cancel: 2,
-            self.retry: 4,
-            self.begin_backfill: 3,
-            self.change_hosts: 2,
-            self.delete: 0.4,
-            self.limit: 0.5,
-        }
+        weights = WEIGHTS | THEMES[self.theme]
         for action in self.rng.choices(list(weights), list(weights.values()), k=steps):
-            action()
+            getattr(self, action)()
 
     def key(self):
         return c.RequestKey(f"{self.namespaces[0]}-{len(self.log)}", b"digest")
@@ -91,6 +88,24 @@ class Shard:
     # -- users -------------------------------------------------------------------------------------
 
     def spec(self, namespace, number):
+        spec, choice = self.any_spec(namespace, number), self.rng.choice
+        if self.theme == "fan-out":
+            return replace(
+                spec,
+                queue="default",
+                needs=(),
+                needs_timeout_ms=0,
+                retry=m.RetryPolicy(3, 2 * MINUTE_MS),
+                max_concurrent_runs=choice((0, 1)),
+                fan_out=choice((m.FanOut(3), m.FanOut(host_wait_ms=MINUTE_MS))),
+            )
+        if self.theme == "crowded":
+            return replace(spec, overlap=m.Overlap.ALLOW, fan_out=choice((None, m.FanOut(6))))
+        if self.theme == "covered":
+            return replace(spec, misfire=m.Misfire.LATEST, retry=m.RetryPolicy(1), fan_out=None)
+        return spec
+
+    def any_spec(self, namespace, number):
         choice, maybe = self.rng.choice, self.maybe
         every = m.Schedule(m.ScheduleKind.CRON, choice(("* * * * *", "* * * * *", "*/3 * * * *")))
         earlier = sorted(self.some((f"{namespace}/j{each}" for each in range(number)), 2))
@@ -236,7 +251,11 @@ class Shard:
     # -- the leader --------------------------------------------------------------------------------
 
     def tick(self):
-        self.now_ms += self.rng.choices((20_000, MINUTE_MS, 4 * MINUTE_MS), (6, 4, 1))[0]
+        weights = (6, 4, 20 if self.theme == "covered" else 1)
+        self.fire_after(self.rng.choices((20_000, MINUTE_MS, 4 * MINUTE_MS), weights)[0])
+
+    def fire_after(self, duration_ms):
+        self.now_ms += duration_ms
         due = self.state.due.jobs(self.now_ms, 20)
         self.apply(*(c.Fire(*seen(job), *planner.due(job, self.now_ms)) for job in due))
 
@@ -325,9 +344,63 @@ def move(home, target, namespace):
     home.namespaces.remove(namespace)
 
 
+def coalesce_after_retries(shard):
+    """Only the last 100 runs that were queued can cover a time, and random steps queue fewer."""
+    every = m.Schedule(m.ScheduleKind.CRON, "* * * * *")
+    spec = m.JobSpec("h", schedules=(every,), overlap=m.Overlap.ALLOW, misfire=m.Misfire.ALL)
+    shard.apply(c.BeginTerm(2, "n1", m.Limits(runs_per_job=200), "wall"))
+    shard.apply(shard.definition(shard.key(), "a/job", spec))
+    shard.fire_after(100 * MINUTE_MS)
+    names = tuple(shard.state.waiting)
+    shard.apply(c.CancelRuns(shard.key(), names, "why"))
+    shard.fire_after(3 * MINUTE_MS)
+    shard.apply(c.RetryRuns(shard.key(), names))
+    shard.apply(c.BeginTerm(3, "n1", m.Limits(pending_runs=100), "wall"))
+    shard.fire_after(MINUTE_MS)
+
+
+def retry_on_a_queue_without_the_host(shard):
+    spec = m.JobSpec("h", fan_out=m.FanOut(host_wait_ms=MINUTE_MS))
+    shard.apply(c.JoinHost("h1", ("default",), "", ()))
+    shard.apply(shard.definition(shard.key(), "a/job", spec))
+    parent = shard.apply(c.TriggerJob(shard.key(), "a/job", None)).name
+    shard.apply(c.AdvanceParent(parent))
+    shard.apply(c.EndChildren((f"{parent}@h1",), shard.state.index, "why", True, True))
+    shard.apply(shard.definition(shard.key(), "a/job", replace(spec, queue="batch")))
+    shard.apply(c.RetryRuns(shard.key(), (parent,), True))
+    shard.apply(c.AdvanceParent(parent))
+
+
+def retry_with_other_arguments(shard):
+    shard.apply(shard.definition(shard.key(), "a/job", m.JobSpec("h", b'{"a":1}')))
+    run = shard.apply(c.TriggerJob(shard.key(), "a/job", b'{"a":2}')).name
+    shard.apply(c.CancelRuns(shard.key(), (run,), "why"))
+    shard.apply(shard.definition(shard.key(), "a/job", m.JobSpec("h", b'{"a":1,"b":1}')))
+    shard.apply(c.RetryRuns(shard.key(), (run,), True))
+
+
+def fill_the_pending_runs_with_parts(shard):
+    spec = m.JobSpec("h", overlap=m.Overlap.ALLOW, fan_out=m.FanOut(30))
+    shard.apply(c.BeginTerm(2, "n1", m.Limits(pending_runs=40), "wall"))
+    for name in "a/job", "b/job", "c/job", "d/job":
+        shard.apply(shard.definition(shard.key(), name, spec))
+        for _ in range(2):
+            shard.apply(c.TriggerJob(shard.key(), name, None))
+        shard.lead()
+
+
+# States that random steps seldom reach.
+SCRIPTS = (
+    coalesce_after_retries,
+    retry_on_a_queue_without_the_host,
+    retry_with_other_arguments,
+    fill_the_pending_runs_with_parts,
+)
+
+
 def play(seed):
-    rng = random.Random(seed)
-    home, target = Shard(rng, ["a", "b"]), Shard(rng, ["b"])
+    rng, theme = random.Random(seed), list(THEMES)[seed % len(THEMES)]
+    home, target = Shard(rng, theme, ["a", "b"]), Shard(rng, theme, ["b"])
     target.apply(c.BeginTerm(2, "n1", m.Limits(pending_runs=1_000), "wall"))
     home.apply(*(c.JoinHost(host, ("default",), "", ()) for host in HOSTS[:2]))
     for namespace in home.namespaces:
@@ -341,4 +414,7 @@ def play(seed):
 
 if __name__ == "__main__":
     logs = [log for seed in sys.argv[2:] for log in play(int(seed))]
+    for script in SCRIPTS:
+        script(shard := Shard(random.Random(0), "mixed", ["a"]))
+        logs.append(shard.log)
     Path(sys.argv[1]).write_bytes(msgspec.msgpack.encode(logs))

@@ -5,6 +5,7 @@ A later release may add sections and trailing fields. The comparison runs withou
 or a clock, so retention never applies.
 """
 
+import enum
 import json
 import shutil
 
@@ -42,7 +43,7 @@ def differences(records, expected, actual, path=""):
         yield f"{path}: expected {expected!r:.300}, got {actual!r:.300}"
 
 
-def assert_content(replica, release, part):
+def assert_content(replica, release, part, rewritten=()):
     expected, records = CONTENT[release][part], CONTENT[release]["formats"]["records"]
     captured = replica.capture()
     while captured.copy_on():
@@ -53,7 +54,7 @@ def assert_content(replica, release, part):
         sections.setdefault(name, []).append(rows)
     found = [
         line
-        for name in expected
+        for name in expected.keys() - rewritten
         for line in differences(records, expected[name], sections.get(name), name)
     ]
     assert not found, "\n".join(found)
@@ -101,9 +102,28 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
     in_journal, in_snapshot = set(words(content["journal"])), set(words(content["snapshot"]))
     assert set(formats["commands"]) - in_journal == set()
     assert set(formats["records"]) - in_journal - in_snapshot == set()
-    assert set(formats["sections"]) - set(content["snapshot"]) == set()
+    # Only the shards in `sharded.tar.gz` have an id.
+    assert set(formats["sections"]) - set(content["snapshot"]) <= {"shard"}
     values = {value for each in formats["enums"].values() for value in each}
-    assert values - in_journal - in_snapshot == {"job", "key"}  # scopes that are never stored
+    unused = {"job", "key"}  # scopes that are never stored
+    if release.schema >= 6:  # A state keeps only its newest move, in one step.
+        unused |= {"founding", "running", "copying", "installing", "discarded", "purged"}
+        unused |= {"move", "shard removal"}
+    assert values - in_journal - in_snapshot == unused
+
+
+@each_release
+def test_enums_keep_their_values(release):
+    enums = [enum.Enum]
+    for each in enums:
+        enums.extend(each.__subclasses__())
+    current = [
+        {member.value for member in each}
+        for each in enums
+        if each.__module__.startswith("tocsin_node.core")
+    ]
+    for name, values in CONTENT[release]["formats"]["enums"].items():
+        assert any(each.issuperset(values) for each in current), f"{name} has lost a value"
 
 
 @each_release
@@ -144,8 +164,10 @@ def test_the_snapshot_loads_whole(release, cluster):
 @each_release
 async def test_released_data_loads_whole_and_again_after_a_restart(release, cluster, source):
     install(cluster, release, source)
+    # A restore decides again which shard owns each namespace. See `test_sharded_cluster.py`.
+    rewritten = {"directory", "ownership", "exclusive"} if source == "backup" else ()
     for _ in range(2):
-        assert_content(await replay(new_replica(cluster)), release, "final")
+        assert_content(await replay(new_replica(cluster)), release, "final", rewritten)
 
 
 async def replay(replica):
@@ -181,14 +203,15 @@ async def test_a_node_serves_released_data(release, cluster, source):
     expected = final_jobs(release)
     async with cluster.client() as client:
         await cluster.leader(client)
+        async for job in client.list_jobs():
+            assert job.uid == expected.pop(job.name)
         for namespace in ("first", "second"):
-            async for job in client.list_jobs(namespace):
-                assert job.uid == expected.pop(job.name)
             job = await client.get_job(f"{namespace}/runs")
             assert (job.payload, job.priority, job.labels) == (b"\x00\xff", 7, {"team": "data"})
             # Retention applies to finished runs only.
             events = [run async for run in client.list_runs(f"{namespace}/subscription")]
-            assert [run.state.name for run in events] == ["PENDING"] * 6
+            count = 7 if release.schema >= 6 else 6  # Older releases dropped the last event.
+            assert [run.state.name for run in events] == ["PENDING"] * count
             assert (await client.trigger(job.name)).state.name == "PENDING"
     assert not expected
 
