@@ -13,6 +13,7 @@ import concurrent.futures
 import inspect
 import json
 import traceback
+import warnings
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -28,6 +29,7 @@ from tocsin.types import Event, Part, Run
 from tocsin.worker import Worker
 from tocsin.worker._attempt import Environment, call_arguments, encoded_result
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
+from tocsin.worker._decorators import job_below
 from tocsin.worker._shards import ShardSessions
 
 if TYPE_CHECKING:
@@ -154,6 +156,9 @@ def run_handler(
     control = _Recording(progress, checkpoints, seconds)
     if stopped is not None:
         control.stop(stopped)
+    if definition := job_below(function):
+        warnings.warn(definition.warning(), RuntimeWarning, stacklevel=2)
+        function = definition.returned
     handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
     params = {}
     if handler is not function:

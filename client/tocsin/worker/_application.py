@@ -22,7 +22,7 @@ from tocsin.client._handlers import DEFAULT_QUEUE, declare
 from tocsin.client._portal import BorrowedPortal
 from tocsin.errors import SyncError
 from tocsin.sync_report import SyncReport
-from tocsin.worker import _declared
+from tocsin.worker import _declared, _decorators
 from tocsin.worker._attempt import Retry
 from tocsin.worker._declared import JobFunction
 
@@ -65,6 +65,7 @@ class Application:
         self._registered: dict[str, _Registered] = {}  # by handler name
         self._modules: set[str] = set()  # names of the modules that declared jobs
         self._declaration_errors: list[str] = []
+        self._definitions: list[_decorators.Definition] = []
         self._own_client: Client | None = None
         self._client_lock = threading.Lock()
 
@@ -81,7 +82,8 @@ class Application:
 
         Nothing is sent to the cluster until `sync`. The function receives the context only if it
         has a parameter that is named `ctx` or annotated `Context`. Its other arguments are
-        converted to their annotated types. The decorator returns a `JobFunction`.
+        converted to their annotated types. The decorator returns a `JobFunction`. Put it above
+        other decorators: runs skip those above it, and `sync` and the worker warn about them.
 
         Args:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
@@ -169,7 +171,14 @@ class Application:
                 allow_empty=allow_empty,
                 move_runs=move_runs,
             )
-        return replace(report, warnings=(*report.warnings, *self._queue_warnings()))
+        return replace(
+            report,
+            warnings=(
+                *report.warnings,
+                *self._queue_warnings(),
+                *_decorators.ignored(self._definitions),
+            ),
+        )
 
     async def sync_async(
         self,
@@ -259,6 +268,7 @@ class Application:
             self._client,
         ).function()
         declare(made, name, raw=False, queues=(options.get("queue", DEFAULT_QUEUE),))
+        self._definitions.append(_decorators.Definition("@worker.job", made))
         return made
 
     def _client(self) -> Client:

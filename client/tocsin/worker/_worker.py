@@ -33,7 +33,7 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
-from tocsin.worker import _logging, _process, _signals, _variables
+from tocsin.worker import _decorators, _logging, _process, _signals, _variables
 from tocsin.worker._application import Application
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
@@ -88,7 +88,8 @@ class Worker(Application):
         labels: Labels shown with the worker. `each_host` jobs select hosts by them.
         host: Joins the roster of its queues under this name, and takes that host's runs of
             `each_host` jobs. 1 to 128 characters from `[A-Za-z0-9._-]`.
-        capture_logging: Copy the `logging` records of handlers to their run logs.
+        capture_logging: Copy the `logging` records of handlers, and what they print, to their run
+            logs.
         max_runs: Drain after starting this many attempts, at least 1.
         max_memory: Drain when an attempt ends and the process's resident memory is above this. A
             number of bytes or a size such as `"512MiB"`, at least 1 MiB.
@@ -198,6 +199,7 @@ class Worker(Application):
 
         def add(function: _F) -> _F:
             self.add_handler(name or function.__name__, function, **options)
+            self._definitions.append(_decorators.Definition("@worker.handler", function))
             return function
 
         return add if function is None else add(function)
@@ -410,6 +412,8 @@ class Worker(Application):
             handler.check_importable()
         if any(handler.in_process for handler in self._handlers.values()):
             self._check_hooks_importable()
+        for warning in _decorators.ignored(self._definitions):
+            log.warning("%s", warning)
         hooks = self._hooks if self._hooks.before or self._hooks.after else None
         secrets, new_context = self._secrets(), _variables.snapshot()
         is_limited = self.max_runs is not None or self.max_memory is not None

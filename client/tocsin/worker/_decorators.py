@@ -1,0 +1,121 @@
+"""Finds decorators above `@worker.job` and `@worker.handler`, which runs do not pass through.
+
+Such a decorator is applied after the function has been registered, so it can only be found later,
+by looking at what the function's name is bound to. It is reported rather than applied, because it
+may be meant for direct calls only, as a web framework's or another task queue's is.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from types import CodeType, FrameType, FunctionType
+from typing import Any
+
+from tocsin.worker._declared import is_declared, undecorated
+
+_WRAPPERS_MAX = 100  # followed through `__wrapped__`, which may form a loop
+
+_definitions: weakref.WeakSet[Definition] = weakref.WeakSet()
+
+
+class Definition:
+    """The place where a registered function is defined. Create it inside the decorator.
+
+    Attributes:
+        returned: what the decorator returned.
+    """
+
+    def __init__(self, decorator: str, returned: Callable[..., Any]) -> None:
+        self.returned = returned
+        self._decorator = decorator
+        self._scope: FrameType | Mapping[str, Any] = {}
+        self._name = self._where = ""
+        self._locate()
+        _definitions.add(self)
+
+    def wrapper(self) -> object | None:
+        """The object that has the function's name, if it is one that runs do not call."""
+        scope = self._scope.f_locals if isinstance(self._scope, FrameType) else self._scope
+        bound = scope.get(self._name)
+        inner = bound.__func__ if isinstance(bound, staticmethod) else bound
+        if not callable(inner) or any(inner is each for each in _layers(self.returned)):
+            return None
+        is_plain = type(inner) is FunctionType and not hasattr(inner, "__wrapped__")
+        if is_plain and inner.__code__.co_name == self._name:  # a later function with this name
+            return None
+        if is_declared(inner) or any(inner is each.returned for each in list(_definitions)):
+            # Registered too: by a decorator further up, or as a later function with this name.
+            original = undecorated(inner)
+            is_wrapped = any(each is self.returned for each in _layers(original))
+            return original if is_wrapped else None
+        return bound
+
+    def warning(self) -> str:
+        return (
+            f"{self._where}: runs do not pass through the decorator above {self._decorator}; "
+            f"put {self._decorator} first, above all other decorators"
+        )
+
+    def _locate(self) -> None:
+        frame: FrameType | None = sys._getframe()
+        is_direct = True  # no function of the application applies the decorator
+        while frame is not None:
+            if not frame.f_globals.get("__name__", "").startswith("tocsin."):
+                if code := _being_decorated(frame):
+                    self._name = code.co_name
+                    self._where = f"{frame.f_globals.get('__name__')}.{code.co_qualname}"
+                    if not frame.f_code.co_flags & inspect.CO_OPTIMIZED:
+                        self._scope = frame.f_locals  # of a module or class
+                    elif not is_direct or frame.f_lineno != code.co_firstlineno:
+                        self._scope = frame  # keeps its variables alive, so only when necessary
+                    return
+                if frame.f_code.co_name == "<module>":
+                    break
+                is_direct = False
+            frame = frame.f_back
+        # The decorator was called as a function, as in `name = wrap(worker.job(name))`.
+        module = sys.modules.get(getattr(self.returned, "__module__", ""))
+        if module is not None:
+            self._scope, self._name = vars(module), getattr(self.returned, "__qualname__", "")
+            self._where = f"{module.__name__}.{self._name}"
+
+
+def ignored(definitions: list[Definition]) -> list[str]:
+    """A warning for each function with a decorator that its runs do not pass through."""
+    return list(dict.fromkeys(each.warning() for each in definitions if each.wrapper() is not None))
+
+
+def job_below(wrapper: object) -> Definition | None:
+    """The definition of the declared function that this object wraps, if it wraps one."""
+    found = (each for each in list(_definitions) if is_declared(each.returned))
+    return next((each for each in found if each.wrapper() is wrapper), None)
+
+
+def _being_decorated(frame: FrameType) -> CodeType | None:
+    """The code of the function to which this frame is applying a decorator."""
+    line = frame.f_lineno or 0
+    earlier = (
+        each
+        for each in frame.f_code.co_consts
+        if isinstance(each, CodeType)
+        and each.co_firstlineno <= line
+        and each.co_name.isidentifier()
+        and each.co_name != "__annotate__"
+    )
+    code = max(earlier, key=lambda each: each.co_firstlineno, default=None)
+    if code is None or not code.co_flags & inspect.CO_OPTIMIZED:  # a class body
+        return None
+    last = max((number or 0 for _, _, number in code.co_lines()), default=0)
+    return code if line <= last else None
+
+
+def _layers(function: object) -> Iterator[object]:
+    """The function, and those that it wraps."""
+    for _ in range(_WRAPPERS_MAX):
+        if function is None:
+            return
+        yield function
+        function = getattr(function, "__wrapped__", None)
