@@ -44,6 +44,7 @@ async def check_that_new_pauses_are_rejected(client):
     for call in (
         lambda: client.pause_job("a", hold=True),
         lambda: client.resume_job("a", skip=True),
+        lambda: client.reschedule_run("a/manual-x", delay=0),
         lambda: client.pause_queue("default", until=datetime.now(UTC) + timedelta(hours=1)),
         lambda: client.create_job(paused),
         lambda: client.apply_jobs([paused]),

@@ -32,6 +32,10 @@ EXEMPT = {
         Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
         Completions.Item.withdrawn ApplyJobsRequest.columns
     """,
+    "only a retry at schema 7 reads it": """
+        TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
+        TriggerJobLaterRequest.default_args
+    """,
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
         RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline

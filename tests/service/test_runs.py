@@ -289,3 +289,13 @@ async def test_a_stopping_node_ends_its_watches(tmp_path: Path) -> None:
         await cluster.stop_node("n1")
         refused = await refusal(reading)
         assert refused.reason == "SHUTTING_DOWN"
+
+
+async def test_a_run_is_rescheduled_once_for_each_request(one: Stubs) -> None:
+    await create(one, "a")
+    run = await trigger(one, "a", "first")
+    request = run_pb2.RescheduleRunRequest(name=run.name, request_id=rid(), delay={"seconds": 600})
+    moved = (await one.runs.RescheduleRun(request)).run
+    assert moved.due_time.seconds >= run.due_time.seconds + 600
+    assert moved.state_reason.startswith("triggered for later")
+    assert (await one.runs.RescheduleRun(request)).run.due_time == moved.due_time

@@ -10,6 +10,8 @@ from tocsin._convert.common import from_enum, to_enum
 from tocsin.params import Param, ParamType, text_of, whole
 from tocsin.v1 import job_pb2
 
+DEFAULT_ARGS_MAX = 256  # names in one trigger
+
 
 def to_param(param: Param) -> job_pb2.Param:
     return job_pb2.Param(
@@ -34,6 +36,16 @@ def from_param(message: job_pb2.Param) -> Param:
         maximum=whole(message.maximum) if message.HasField("maximum") else None,
         description=message.description,
     )
+
+
+class CallPayload(bytes):
+    """The payload of a declared function's call, and which arguments in it are the job's."""
+
+    default_args: tuple[str, ...] = ()
+
+
+def default_args(payload: bytes | None) -> tuple[str, ...]:
+    return payload.default_args[:DEFAULT_ARGS_MAX] if isinstance(payload, CallPayload) else ()
 
 
 def put_input(

@@ -29,7 +29,7 @@ PINNED: ContextVar[int | None] = ContextVar("pinned", default=None)
 
 # By request: the field that holds its names, and the slashes in a name that has a namespace.
 _NAMES: dict[str, tuple[str, int]] = {
-    **dict.fromkeys(("GetRun", "CancelRuns", "RetryRuns"), ("name", 2)),
+    **dict.fromkeys(("GetRun", "CancelRuns", "RetryRuns", "RescheduleRun"), ("name", 2)),
     **dict.fromkeys(("AdvanceFence", "LocateLog"), ("run", 2)),
     "GetFence": ("resource", 1),
 }

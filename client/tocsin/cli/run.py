@@ -37,6 +37,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli._run_export import export
+from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION
 from tocsin.errors import ApiError, NotAllowed, NotFound
@@ -58,7 +59,7 @@ _NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.jobs_
 @click.group()
 @global_options
 def run() -> None:
-    """List, watch, wait for, cancel, retry and export runs.
+    """List, watch, wait for, cancel, retry, reschedule and export runs.
 
     Run names have the form NAMESPACE/JOB/TIME, such as default/hello/20261129T070000Z. The
     namespace `default` can be omitted. Commands that read one run also accept a job name, which
@@ -73,6 +74,7 @@ def run() -> None:
 
 
 run.add_command(export)
+run.add_command(reschedule)
 
 
 @run.command("list", short_help="List runs, newest first.")

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from tocsin import _convert
-from tocsin._convert.params import put_input
+from tocsin._convert.params import default_args, put_input
 from tocsin._items import items
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
@@ -450,6 +450,8 @@ class JobCalls(RunCalls):
             payload_override=None if payload is None else _convert.to_payload(payload),
             request_id=request_id_or_new(request_id),
         )
+        if names := default_args(payload):
+            request.default_args.extend(names)
         if trace := propagation.current():
             request.traceparent, request.tracestate = trace
         if params or args or env:

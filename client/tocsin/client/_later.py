@@ -1,7 +1,9 @@
-"""Requests that name a later time: a trigger for later, and the end of a pause."""
+"""Requests that name a later time: a run's due time, and the end of a pause."""
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
@@ -23,19 +25,38 @@ async def trigger_later(
 ) -> run_pb2.Run:
     """See `AsyncClient.trigger`."""
     request = later_request(trigger, at, delay)
-    try:
+    with _needing_release("0.3.0", "trigger a run for later", request.request_id):
         response = await pool.call(lambda s: s.jobs.TriggerJobLater, request, within=within)
+    return response.run
+
+
+async def reschedule(
+    pool: Pool, request: run_pb2.RescheduleRunRequest, at: object, delay: object, *, within: float
+) -> run_pb2.Run:
+    """See `AsyncClient.reschedule_run`."""
+    if at is None and delay is None:
+        raise ValueError("give at or delay; delay=0 starts the run now")
+    _put_due(request, at, delay)
+    with _needing_release("0.4.0", "reschedule a run", request.request_id):
+        response = await pool.call(lambda s: s.runs.RescheduleRun, request, within=within)
+    return response.run
+
+
+@contextlib.contextmanager
+def _needing_release(release: str, action: str, request_id: str) -> Iterator[None]:
+    """Reports a node that lacks the method as SCHEMA_TOO_OLD."""
+    try:
+        yield
     except ApiError as error:
         lacks_method = type(error) is ApiError and not error.reason
         if not lacks_method or error.may_have_taken_effect:
             raise
         raise FailedPrecondition(
-            "a node is too old to trigger a run for later",
+            f"a node is too old to {action}",
             reason="SCHEMA_TOO_OLD",
-            hint="upgrade every node to 0.3.0 or later",
-            request_id=request.request_id,
+            hint=f"upgrade every node to {release} or later",
+            request_id=request_id,
         ) from error
-    return response.run
 
 
 def later_request(
@@ -45,6 +66,15 @@ def later_request(
     request = job_pb2.TriggerJobLaterRequest(
         **{field.name: value for field, value in trigger.ListFields()}
     )
+    _put_due(request, at, delay)
+    return request
+
+
+def _put_due(
+    request: job_pb2.TriggerJobLaterRequest | run_pb2.RescheduleRunRequest,
+    at: object,
+    delay: object,
+) -> None:
     if at is None:
         request.delay.FromMilliseconds(_delay_ms(delay))
     elif delay is not None:
@@ -53,7 +83,6 @@ def later_request(
         request.due_time.CopyFrom(_convert.timestamp(at))
     else:
         raise TypeError(f"at: got {type(at).__name__}, expected a datetime with a time zone")
-    return request
 
 
 def pause_end(until: object) -> Timestamp | None:

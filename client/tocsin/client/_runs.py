@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin import _convert
 from tocsin._items import items
-from tocsin._transport.retry import new_request_id
-from tocsin.client import _waiting
+from tocsin._transport.retry import new_request_id, request_id_or_new
+from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.errors import DeadlineExceeded, Overloaded, RevisionCompacted, Unavailable
 from tocsin.types import ExportPage, ItemResult, Run, RunChanges, WideChange
@@ -243,7 +244,7 @@ class RunCalls(ServiceCalls):
 
         Args:
             current_definition: Use the job's current definition instead of the one that the run was
-                created with.
+                created with. The trigger's own arguments extend the job's present ones.
             ignore_needs: Start without waiting for `Job.needs`. This also releases a run that is
                 waiting for them.
             downstream: Also retry the runs that failed as `upstream-unmet` and need these.
@@ -267,6 +268,35 @@ class RunCalls(ServiceCalls):
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout)
         return _convert.from_item_results([*response.results, *response.downstream])
+
+    async def reschedule_run(
+        self,
+        name: str,
+        *,
+        at: datetime | None = None,
+        delay: timedelta | str | float | None = None,
+        request_id: str | None = None,
+    ) -> Run:
+        """Changes when a triggered run is due, in one step. It keeps its name and arguments.
+
+        Args:
+            at, delay: One of them, as for `trigger`. `delay=0` starts the run now, unless a limit
+                or a hold on its job keeps it waiting.
+            request_id: Makes the call safe to repeat. It must differ from the trigger's.
+
+        Raises:
+            FailedPrecondition: The `reason` is `RUN_STARTED`, `RUN_FINISHED`, `RUN_NOT_TRIGGERED`,
+                or `SCHEMA_TOO_OLD` until every node runs 0.4.0 or later.
+            NotFound: The run does not exist or is no longer retained.
+
+        Example:
+            >>> run = client.trigger("report", delay="2h")
+            >>> client.reschedule_run(run.name, delay="3h").due_time > run.due_time
+            True
+        """
+        request = run_pb2.RescheduleRunRequest(name=name, request_id=request_id_or_new(request_id))
+        run = await _later.reschedule(self._pool, request, at, delay, within=self.timeout)
+        return _convert.from_run(run)
 
     async def cancel_matching(
         self,

@@ -202,6 +202,7 @@ class Client:
     wait_for_runs = _blocking(AsyncClient.wait_for_runs)
     cancel_runs = _blocking(AsyncClient.cancel_runs)
     retry_runs = _blocking(AsyncClient.retry_runs)
+    reschedule_run = _blocking(AsyncClient.reschedule_run)
     cancel_matching = _blocking(AsyncClient.cancel_matching)
     retry_matching = _blocking(AsyncClient.retry_matching)
 

@@ -207,6 +207,8 @@ class _Batcher:
             )
             if request.traceparent:
                 added.traceparent, added.tracestate = request.traceparent, request.tracestate
+            if payload and request.default_args:
+                added.default_args.extend(request.default_args)
             size_bytes += len(payload or b"")
             asked.append((request, answer))
         if not asked:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from tocsin import _convert
-from tocsin._convert.params import put_input
+from tocsin._convert.params import default_args, put_input
 from tocsin._tracing import propagation
 from tocsin.client import _waiting
 from tocsin.errors import ApiError
@@ -212,6 +212,8 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
         added = batch.triggers.add(
             name=each.job, payload_override=payload, request_id=f"{request_id}-{number}"
         )
+        if names := default_args(payload):
+            added.default_args.extend(names)
         if given is not None:
             added.MergeFrom(given)
         if trace:

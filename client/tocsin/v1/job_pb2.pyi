@@ -1837,6 +1837,7 @@ class TriggerJobRequest(_message.Message):
     PARAMS_FIELD_NUMBER: _builtins.int
     ARGS_FIELD_NUMBER: _builtins.int
     ENV_FIELD_NUMBER: _builtins.int
+    DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -1861,6 +1862,12 @@ class TriggerJobRequest(_message.Message):
     def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Variables that are added to those of a job that runs a command. Needs the editor role."""
 
+    @_builtins.property
+    def default_args(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The arguments in `payload_override` that are the job's, and not this trigger's own. A retry with
+        the current definition replaces them. At most 256 names. Ignored before command schema 7.
+        """
+
     def __init__(
         self,
         *,
@@ -1872,10 +1879,11 @@ class TriggerJobRequest(_message.Message):
         params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         args: _builtins.str = ...,
         env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        default_args: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
@@ -1959,6 +1967,7 @@ class TriggerJobLaterRequest(_message.Message):
     PARAMS_FIELD_NUMBER: _builtins.int
     ARGS_FIELD_NUMBER: _builtins.int
     ENV_FIELD_NUMBER: _builtins.int
+    DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -1987,6 +1996,10 @@ class TriggerJobLaterRequest(_message.Message):
     def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Variables to add to a command, as in `TriggerJobRequest`."""
 
+    @_builtins.property
+    def default_args(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The job's arguments in `payload_override`, as in `TriggerJobRequest`."""
+
     def __init__(
         self,
         *,
@@ -2000,10 +2013,11 @@ class TriggerJobLaterRequest(_message.Message):
         params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         args: _builtins.str = ...,
         env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        default_args: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
@@ -2860,6 +2874,7 @@ class TriggerJobsRequest(_message.Message):
         PARAMS_FIELD_NUMBER: _builtins.int
         ARGS_FIELD_NUMBER: _builtins.int
         ENV_FIELD_NUMBER: _builtins.int
+        DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -2882,6 +2897,10 @@ class TriggerJobsRequest(_message.Message):
         def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Variables to add to a command, as in `TriggerJobRequest`."""
 
+        @_builtins.property
+        def default_args(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """The job's arguments in `payload_override`, as in `TriggerJobRequest`."""
+
         def __init__(
             self,
             *,
@@ -2893,10 +2912,11 @@ class TriggerJobsRequest(_message.Message):
             params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
             args: _builtins.str = ...,
             env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+            default_args: _abc.Iterable[_builtins.str] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
         _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015

@@ -56,6 +56,11 @@ class RunServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_run__pb2.RetryRunsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_run__pb2.RetryRunsResponse.FromString,
                 _registered_method=True)
+        self.RescheduleRun = channel.unary_unary(
+                '/tocsin.v1.RunService/RescheduleRun',
+                request_serializer=tocsin_dot_v1_dot_run__pb2.RescheduleRunRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_run__pb2.RescheduleRunResponse.FromString,
+                _registered_method=True)
         self.WatchRuns = channel.unary_stream(
                 '/tocsin.v1.RunService/WatchRuns',
                 request_serializer=tocsin_dot_v1_dot_run__pb2.WatchRunsRequest.SerializeToString,
@@ -106,6 +111,15 @@ class RunServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RescheduleRun(self, request, context):
+        """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
+        and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
+        or RUN_NOT_TRIGGERED. Needs command schema 7.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def WatchRuns(self, request, context):
         """Streams matching runs as they change. A watch can resume from a revision.
         """
@@ -143,6 +157,11 @@ def add_RunServiceServicer_to_server(servicer, server):
                     servicer.RetryRuns,
                     request_deserializer=tocsin_dot_v1_dot_run__pb2.RetryRunsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_run__pb2.RetryRunsResponse.SerializeToString,
+            ),
+            'RescheduleRun': grpc.unary_unary_rpc_method_handler(
+                    servicer.RescheduleRun,
+                    request_deserializer=tocsin_dot_v1_dot_run__pb2.RescheduleRunRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_run__pb2.RescheduleRunResponse.SerializeToString,
             ),
             'WatchRuns': grpc.unary_stream_rpc_method_handler(
                     servicer.WatchRuns,
@@ -265,6 +284,33 @@ class RunService(object):
             '/tocsin.v1.RunService/RetryRuns',
             tocsin_dot_v1_dot_run__pb2.RetryRunsRequest.SerializeToString,
             tocsin_dot_v1_dot_run__pb2.RetryRunsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RescheduleRun(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.RunService/RescheduleRun',
+            tocsin_dot_v1_dot_run__pb2.RescheduleRunRequest.SerializeToString,
+            tocsin_dot_v1_dot_run__pb2.RescheduleRunResponse.FromString,
             options,
             channel_credentials,
             insecure,

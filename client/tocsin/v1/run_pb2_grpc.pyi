@@ -56,6 +56,11 @@ class RunServiceStub:
     RUN_NOT_ENDED, RUN_SUCCEEDED, or RUN_LAPSED (it missed its start deadline; trigger the job
     instead).
     """
+    RescheduleRun: _grpc.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]
+    """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
+    and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
+    or RUN_NOT_TRIGGERED. Needs command schema 7.
+    """
     WatchRuns: _grpc.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]
     """Streams matching runs as they change. A watch can resume from a revision."""
     ExportRuns: _grpc.UnaryUnaryMultiCallable[_run_pb2.ExportRunsRequest, _run_pb2.ExportRunsResponse]
@@ -85,6 +90,11 @@ class RunServiceAsyncStub(RunServiceStub):
     set of attempts and keeps its idempotency key. A run can be rejected with FAILED_PRECONDITION:
     RUN_NOT_ENDED, RUN_SUCCEEDED, or RUN_LAPSED (it missed its start deadline; trigger the job
     instead).
+    """
+    RescheduleRun: _aio.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]  # type: ignore[assignment]
+    """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
+    and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
+    or RUN_NOT_TRIGGERED. Needs command schema 7.
     """
     WatchRuns: _aio.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]  # type: ignore[assignment]
     """Streams matching runs as they change. A watch can resume from a revision."""
@@ -136,6 +146,17 @@ class RunServiceServicer(metaclass=_abc_1.ABCMeta):
         set of attempts and keeps its idempotency key. A run can be rejected with FAILED_PRECONDITION:
         RUN_NOT_ENDED, RUN_SUCCEEDED, or RUN_LAPSED (it missed its start deadline; trigger the job
         instead).
+        """
+
+    @_abc_1.abstractmethod
+    def RescheduleRun(
+        self,
+        request: _run_pb2.RescheduleRunRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_run_pb2.RescheduleRunResponse, _abc.Awaitable[_run_pb2.RescheduleRunResponse]]:
+        """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
+        and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
+        or RUN_NOT_TRIGGERED. Needs command schema 7.
         """
 
     @_abc_1.abstractmethod

@@ -13,6 +13,7 @@ from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
+from tocsin._convert.params import CallPayload
 from tocsin._signature import Parameters
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
@@ -67,6 +68,12 @@ class JobFunction(Protocol[_P, _R_co]):
     async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
         """Like `trigger`, without blocking the event loop."""
 
+    def reschedule(self, run: str, /, **when: Any) -> Run:
+        """Calls `Client.reschedule_run`, for a run's name or the request ID that triggered it."""
+
+    async def reschedule_async(self, run: str, /, **when: Any) -> Run:
+        """Like `reschedule`, without blocking the event loop."""
+
     def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Checks and encodes the arguments of a run, for `Client.trigger` or `Trigger`."""
 
@@ -76,6 +83,7 @@ class JobFunction(Protocol[_P, _R_co]):
         """Returns a copy that triggers with this client and these options of `Client.trigger`."""
 
 
+_METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
 _CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).trigger(...)"}
 
 
@@ -105,7 +113,7 @@ class Triggering:
         made = functools.wraps(original)(
             awaited if inspect.iscoroutinefunction(original) else plain
         )
-        for attribute in ("name", "trigger", "trigger_async", "payload", "using"):
+        for attribute in ("name", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute, call in _CELERY_METHODS.items():
             if not hasattr(original, attribute):  # It may be another library's task as well.
@@ -132,7 +140,9 @@ class Triggering:
                 each.name: given.pop(each.name) for each in self.job_params if each.name in given
             }
             given = self.parameters.forms(given)
-            payload = _values.encode(json.loads(self.job_payload or b"{}") | given)
+            defaults = json.loads(self.job_payload or b"{}")
+            payload = CallPayload(_values.encode(defaults | given))
+            payload.default_args = tuple(name for name in defaults if name not in given)
             values = param_values(self.job_params, {**self.options.get("params", {}), **params})
             if not needs_params:
                 values = {each.name: None for each in self.job_params}
@@ -163,6 +173,25 @@ class Triggering:
             with _suggesting_sync():
                 return await self.client.trigger(self.name, **self._request(args, kwargs))
         return await asyncio.to_thread(self.trigger, *args, **kwargs)
+
+    def reschedule(self, run: str, /, **when: Any) -> Run:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs reschedule_async")
+        return (self.client or self.default_client()).reschedule_run(self._run_name(run), **when)
+
+    async def reschedule_async(self, run: str, /, **when: Any) -> Run:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.reschedule_run(self._run_name(run), **when)
+        return await asyncio.to_thread(self.reschedule, run, **when)
+
+    def _run_name(self, run: str) -> str:
+        if not isinstance(run, str):
+            raise TypeError(f"expected a run's name or request ID, got {type(run).__name__}")
+        if "/" not in run:
+            return f"{self.name}/manual-{run}"
+        if run.rpartition("/")[0] not in (self.name, self.name.removeprefix("default/")):
+            raise ValueError(f"{run} is not a run of {self.name}")
+        return run
 
     def using(
         self, client: Client | AsyncClient | None = None, **options: Any

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -121,6 +121,16 @@ def merged(
         except ShellPayloadError as error:
             faults.add(f"{field}env", str(error))
     return payload
+
+
+def default_args(
+    job_payload: bytes, override: bytes | None, named: Sequence[str], args: str
+) -> tuple[str, ...]:
+    """The arguments in a trigger's merged payload that come from the job."""
+    members = _object(job_payload if override is None else override) or {}
+    own = _object(args.encode()) or {}
+    names = members if override is None else dict.fromkeys(named)
+    return tuple(name for name in names if name in members and name not in own)
 
 
 def refuse_hidden(spec: JobSpec, payload: bytes, field: str, faults: Violations) -> None:

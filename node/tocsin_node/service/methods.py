@@ -152,6 +152,7 @@ _ROWS = (
     Method("RunService/ExportRuns", Effect.READ, Route.LEADER, p.viewer(p.of_parent), Scope.SPANS),
     Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs), Scope.SPANS),
     Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs), Scope.SPANS),
+    Method("RunService/RescheduleRun", Effect.WRITE, Route.LEADER, p.operator(p.of_run)),
     Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent), Scope.SPANS),
     Method(
         "LogService/LocateLog",

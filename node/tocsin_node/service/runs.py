@@ -1,4 +1,4 @@
-"""RunService: reads, cancels, retries and watches runs.
+"""RunService: reads, cancels, retries, reschedules and watches runs.
 
 Any node serves a watch from its applied state. A watch has no queue: it repeatedly reads the runs
 that changed after its revision. A slow reader therefore costs no memory, sees each run's newest
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from tocsin.v1 import run_pb2
 from tocsin_node import admission
-from tocsin_node.admission import Parent, RequestError, Violations
+from tocsin_node.admission import Parent, RequestError, Violations, due
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, digest
@@ -252,6 +252,24 @@ class RunService:
         )
         return run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
 
+    async def RescheduleRun(  # noqa: N802
+        self, request: run_pb2.RescheduleRunRequest, context: CallContext
+    ) -> run_pb2.RescheduleRunResponse:
+        faults, now_ms = Violations(), self._replica.clock.now_ms()
+        name = admission.run_name(request.name, "name", faults)
+        when = due.when(request, faults, now_ms=now_ms)
+        admission.request_id(request.request_id, faults)
+        faults.refuse_if_any()
+        body = digest("RescheduleRun", name, *when)
+        key = context.request_key(request.request_id, body, now_ms, namespace_of(name))
+        self._replica.require_schema(commands.RescheduleRun.schema)
+        await self._execute(commands.RescheduleRun(key, name, *when), context)
+        if (run := self._replica.state.runs.get(name)) is None:
+            raise RequestError(
+                "RUN_NOT_FOUND", f"run {name} is no longer kept", detail={"run": name}
+            )
+        return run_pb2.RescheduleRunResponse(run=self._shown(run))
+
     async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> None:
         """Raises REQUEST_ID_REUSED if this shard knows the id from another request.
 
@@ -342,15 +360,18 @@ class RunService:
             # A leader that predates schema 5 could not answer the repeat of a shorter slice.
             if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
                 change = command(own, splitting.cancellable(self._replica.state, part))
-            if machine.refusal(self._replica.state, change) is not None:
-                await self._fresh(False, context)
-                if (refused := machine.refusal(self._replica.state, change)) is not None:
-                    raise status.of_rejected(refused)
-            applied = await self._replica.execute(change, timeout=context.timeout_s())
-            refusals: Any = applied.value
+            refusals = await self._execute(change, context)
             part = names[at : at + len(refusals)]  # a repeated slice keeps its first length
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
         return results
+
+    async def _execute(self, command: commands.Command, context: CallContext) -> Any:
+        """Proposes a command unless the current state rejects it, and returns its result."""
+        if machine.refusal(self._replica.state, command) is not None:
+            await self._fresh(False, context)
+            if (refused := machine.refusal(self._replica.state, command)) is not None:
+                raise status.of_rejected(refused)
+        return (await self._replica.execute(command, timeout=context.timeout_s())).value
 
     async def _would_change(
         self,

@@ -23,7 +23,7 @@ ALLOWED = {
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
-            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns""",
+            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("owner:red",): "ApplyAccess ListAccess RevokeToken",

@@ -14,14 +14,15 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from tocsin._convert.params import DEFAULT_ARGS_MAX
 from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations, params, refuse_field
+from tocsin_node.admission import RequestError, Violations, due, params, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, shares
 from tocsin_node.core.compat import for_schema
-from tocsin_node.core.model import DAY_MS, Job, Run, idempotency_key, namespace_of, utc_text
+from tocsin_node.core.model import Job, Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -40,7 +41,6 @@ UNANSWERED_MAX = 8  # a stream is not read while this many of its messages are u
 STREAMS_MAX = 1_000
 VARIABLES_MAX = 256  # in the `env` of one trigger
 TRIES_MAX = 3  # a trigger is retried if its job is edited between validation and commit
-AHEAD_MS_MAX = 366 * DAY_MS
 
 log = logging.getLogger(__name__)
 
@@ -288,7 +288,10 @@ class Triggers(ServiceBase):
         namespace = namespace_of(name)
         method, when = "TriggerJob", tuple[int, ...]()
         if isinstance(trigger, job_pb2.TriggerJobLaterRequest):
-            method, when = "TriggerJobLater", self._when(trigger, faults)
+            now_ms = self._replica.clock.now_ms()
+            method, when = "TriggerJobLater", due.when(trigger, faults, now_ms=now_ms)
+        if (count := len(trigger.default_args)) > DEFAULT_ARGS_MAX:
+            faults.expected(f"{field}default_args", f"{count} names", f"at most {DEFAULT_ARGS_MAX}")
         body: tuple[object, ...] = name, payload, *when
         if has_input := bool(trigger.params or trigger.args or trigger.env):
             body += sorted(trigger.params.items()), trigger.args, sorted(trigger.env.items())
@@ -306,6 +309,9 @@ class Triggers(ServiceBase):
         delay_ms, at_time_ms = when or (0, 0)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         job = self._replica.state.job(name)
+        if job and (trigger.args or trigger.default_args) and self._replica.state.schema >= 7:
+            names = params.default_args(job.payload, payload, trigger.default_args, trigger.args)
+            command = replace(command, default_args=names)
         if job is not None and (has_input or job.template.params):
             return self._with_input(command, job, trigger, field)
         if has_input:
@@ -336,23 +342,6 @@ class Triggers(ServiceBase):
             admission.payload(payload, where, faults, bytes_max=most)
         faults.refuse_if_any()
         return replace(command, payload=payload, params=values, version=job.version)
-
-    def _when(self, request: job_pb2.TriggerJobLaterRequest, faults: Violations) -> tuple[int, int]:
-        """The command's `delay_ms` and `at_time_ms`, which are the same in a repeated request."""
-        if request.HasField("delay"):
-            delay_ms = admission.duration_ms(
-                request.delay, "delay", faults, least=0, most=AHEAD_MS_MAX
-            )
-            return delay_ms, 0
-        if not request.HasField("due_time"):
-            faults.add("due_time", "set due_time or delay")
-            return 0, 0
-        at_ms = admission.time_ms(request.due_time, "due_time", faults)
-        at_ms += request.due_time.nanos % 1_000_000 > 0  # round up, so that it is never early
-        if at_ms > (last_ms := self._replica.clock.now_ms() + AHEAD_MS_MAX):
-            most = f"{AHEAD_MS_MAX // DAY_MS} days"
-            faults.add("due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}")
-        return 0, at_ms
 
     def _run_or_error(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
         if isinstance(result, Rejected):

@@ -1,0 +1,54 @@
+"""`tocsin run reschedule`: changes when a triggered run is due."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import click
+
+from tocsin._specs.times import in_zone, shown_instant
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._values import DURATION, INSTANT, usage_errors
+
+
+@click.command(short_help="Move a delayed run, or start it now.")
+@click.argument("name", metavar="RUN", shell_complete=_complete.jobs_and_runs)
+@click.option("--now", is_flag=True, help="Make the run due now.")
+@click.option(
+    "--at", type=INSTANT, metavar="TIME", help="Run at this time, such as 2026-11-29T07:00Z."
+)
+@click.option(
+    "--delay", type=DURATION, metavar="DURATION", help="Run this long from now, at most 366d."
+)
+@global_options
+@pass_settings
+@usage_errors()
+def reschedule(
+    settings: Settings, /, *, name: str, now: bool, at: datetime | None, delay: timedelta | None
+) -> None:
+    """Change when a triggered run is due. It keeps its name and arguments.
+
+    A run that has started or finished is refused. A hold on its job still applies.
+
+    \b
+    Examples:
+      tocsin run reschedule remind/manual-order-7 --delay 3h
+      tocsin run reschedule remind/manual-order-7 --now
+    """
+    if now + (at is not None) + (delay is not None) != 1:
+        raise click.UsageError("give one of --now, --at and --delay")
+    if at is not None and at.tzinfo is None:
+        raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
+    at = at and in_zone(at, None, option="--at")
+    with settings.client() as client:
+        run = client.reschedule_run(name, at=at, delay=0 if now else delay)
+
+    def show() -> None:
+        assert run.due_time is not None
+        click.echo(f"{run.name} is due at {shown_instant(run.due_time)}")
+        if now and run.state_reason:
+            _output.note(f"note: {run.state_reason}")
+
+    _output.show_object(settings, lambda: as_json(run), name=run.name, text=show)
