@@ -6,7 +6,6 @@ change between releases, so they are repeated here, and a test keeps the two equ
 
 from __future__ import annotations
 
-import json
 import math
 import re
 from datetime import date
@@ -28,7 +27,7 @@ def fits(run: Run, spec: JobSpec) -> bool:
     """Whether a definition accepts the values and arguments that a run was triggered with."""
     if spec.params == run.template.params:
         return True
-    values = json.loads(run.origin.params or b"{}")
+    values = msgspec.json.decode(run.origin.params or b"{}")
     arguments = {} if spec.handler in BUILT_IN_HANDLERS else _arguments(run)
     declared = {param.name for param in run.template.params}
     for param in spec.params:
@@ -72,7 +71,7 @@ def _typed(kind: str, text: str) -> str | float | None:
 
 
 def _text(value: object) -> str:
-    return value if isinstance(value, str) else json.dumps(value)
+    return value if isinstance(value, str) else str(value).lower()
 
 
 def _arguments(run: Run) -> dict[str, object]:
