@@ -50,6 +50,14 @@ if c.SCHEMA >= 6:
 
     MODULES += (copies, movement, rerun, sharding, retention, transfers)
 
+if c.SCHEMA >= 7:
+    from tocsin_node.core.snapshot import layout
+    from tocsin_node.core.snapshot.loading import LOADERS
+
+    MODULES += (c.access, c.base, c.bulk, c.cluster, c.jobs, c.runs, c.shards, layout)
+else:
+    layout, LOADERS = snapshot, snapshot._LOADERS
+
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
 ZONE = "Europe/Berlin"
@@ -589,10 +597,10 @@ class History:
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""
         head, *chunks, _end = snapshot.capture(self.state).chunks()
-        sections: dict[str, Any] = {"head": msgspec.msgpack.decode(head, type=snapshot._Head)}
+        sections: dict[str, Any] = {"head": msgspec.msgpack.decode(head, type=layout._Head)}
         for chunk in chunks:
-            section = msgspec.msgpack.decode(chunk, type=snapshot._Section)
-            decode = snapshot._LOADERS[section.name][0]
+            section = msgspec.msgpack.decode(chunk, type=layout._Section)
+            decode = LOADERS[section.name][0]
             sections.setdefault(section.name, []).append(decode(section.rows))
         return {name: named(value) for name, value in sections.items()}
 
@@ -617,7 +625,7 @@ def formats() -> dict[str, object]:
         if isinstance(each, type) and each.__module__ == module.__name__
     ]
     return {
-        "sections": sorted(snapshot._LOADERS),
+        "sections": sorted(LOADERS),
         "commands": [each.__name__ for each in get_args(c.AnyCommand | pack.AnyGroup)],
         "enums": {each.__name__: list(each) for each in classes if issubclass(each, enum.Enum)},
         "records": {

@@ -120,7 +120,7 @@ def test_a_snapshot_says_which_schema_its_cluster_uses() -> None:
 
 def test_a_snapshot_of_another_version_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as former:
-        former.setattr("tocsin_node.core.snapshot.SNAPSHOT_VERSION", 4)
+        former.setattr("tocsin_node.core.snapshot.writing.SNAPSHOT_VERSION", 4)
         data = snapshot(State())
     with pytest.raises(msgspec.DecodeError, match="has version 4, but this release reads"):
         restore(data)

@@ -18,12 +18,11 @@ import pytest
 from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
 from tests.support.log import single_commands
-from tocsin_node.core import snapshot as snapshot_module
 from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
 from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.lease import blocked
 from tocsin_node.core.rules.runs import LAPSED
-from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
+from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot, writing
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import apply_payloads
@@ -164,10 +163,10 @@ def test_a_capture_does_not_change_with_what_follows_it(seed: int) -> None:
 
 def test_what_is_copied_in_parts_is_what_is_copied_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     state = play(4).state
-    monkeypatch.setattr(snapshot_module, "CHUNK_ROWS", 2)
-    monkeypatch.setattr(snapshot_module, "BLOCK_ROWS", 4)
+    monkeypatch.setattr(writing, "CHUNK_ROWS", 2)
+    monkeypatch.setattr(writing, "BLOCK_ROWS", 4)
     at_once = list(capture(state).chunks())
-    monkeypatch.setattr(snapshot_module, "COPIED_AT_ONCE", 3)
+    monkeypatch.setattr(writing, "COPIED_AT_ONCE", 3)
     captured = Captured(state)
     parts = 1
     while captured.copy_on():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from tests.support import transfers
-from tocsin_node.core import snapshot
+from tocsin_node.core.snapshot.loading import LOADERS
 from tocsin_node.core.store.state import State
 from tocsin_node.core.transfer.declared import DERIVED, FIELDS, MOVED, SECTIONS
 from tocsin_node.core.transfer.installing import INSTALLERS
@@ -33,7 +33,7 @@ def moved(declarations):
 
 
 def test_every_snapshot_section_is_declared():
-    assert set(snapshot._LOADERS) == set(SECTIONS)
+    assert set(LOADERS) == set(SECTIONS)
 
 
 def test_every_field_of_the_state_and_its_parts_is_declared():

@@ -1,0 +1,273 @@
+"""The commands that a log entry can hold, and their encoding.
+
+A command is a decision of the leader. It carries every value that depends on the host, such as the
+time, and names what it was based on (a version, mark or token), so that a rule can reject it if
+that has changed. Tags and field order are the stored format: append fields, and never reuse a tag.
+A replica that meets an unknown tag must stop.
+"""
+
+# ruff: noqa: F401  # every command and record is imported from here
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from tocsin_node.core.command.access import (
+    ApplyAccess,
+    CloseSession,
+    EnableAuth,
+    EndSessions,
+    OpenSession,
+    RecordAction,
+    RevokeToken,
+    SignIn,
+)
+from tocsin_node.core.command.base import NOTIFY_SCHEMA, Behind, Command, Decision, Plan, RequestKey
+from tocsin_node.core.command.bulk import (
+    AdvanceWide,
+    BackfillRuns,
+    BeginBackfill,
+    BeginTzdata,
+    CancelBackfills,
+    DeleteCalendar,
+    EndBackfill,
+    EndWide,
+    ReplanJob,
+    ReplanZones,
+    RerunTimes,
+    SetCalendar,
+    SetZones,
+)
+from tocsin_node.core.command.cluster import (
+    BeginIncarnation,
+    BeginTerm,
+    ClockBase,
+    DeleteGate,
+    HostsAbsent,
+    JoinHost,
+    PauseGate,
+    RemoveHost,
+    ReportAlarms,
+    SetByteLimits,
+    SetGate,
+    UseSchema,
+)
+from tocsin_node.core.command.jobs import (
+    ApplyJobs,
+    CancelDeleted,
+    CreateJob,
+    CreateJobs,
+    DeleteJob,
+    Fire,
+    PauseJob,
+    RaiseAlert,
+    RaiseOverdue,
+    ResumeJob,
+    SettleJob,
+    TriggerJob,
+    UpdateJob,
+    definition_schema,
+)
+from tocsin_node.core.command.runs import (
+    AdvanceFence,
+    AdvanceParent,
+    CancelRuns,
+    Complete,
+    EndChildren,
+    Expire,
+    FailUnmet,
+    Grant,
+    Lapse,
+    LeaseUsed,
+    MoveRuns,
+    NeededTimes,
+    Release,
+    ReleaseRuns,
+    RescheduleRun,
+    RetryRuns,
+    SaveCheckpoint,
+    SweepRuns,
+)
+from tocsin_node.core.command.shards import (
+    AbortDeparture,
+    ActivateArrival,
+    AddShard,
+    AdoptNamespace,
+    AdvanceDeparture,
+    BeginArrival,
+    BeginDeparture,
+    BeginExclusive,
+    BeginMove,
+    CloseQueue,
+    CopyChecked,
+    CopyRows,
+    DiscardArrival,
+    EndExclusive,
+    FoundShard,
+    OpenQueue,
+    PlaceNamespace,
+    RecordOldWorkers,
+    ReportMove,
+    SetShardState,
+    ShardCommand,
+    StagePiece,
+    VerifyArrival,
+)
+from tocsin_node.core.compat import required_schema, trimmed
+from tocsin_node.core.model import JobSpec
+
+SCHEMA = 7  # the newest command schema that this release supports
+
+
+class UnknownCommand(msgspec.ValidationError):
+    """The log holds a command of a newer release, which this replica cannot apply."""
+
+
+AnyCommand = (
+    BeginTerm
+    | CreateJob
+    | UpdateJob
+    | DeleteJob
+    | PauseJob
+    | ResumeJob
+    | TriggerJob
+    | Fire
+    | CancelRuns
+    | Grant
+    | Complete
+    | Release
+    | Expire
+    | Lapse
+    | AdvanceFence
+    | RetryRuns
+    | MoveRuns
+    | RescheduleRun
+    | AdvanceParent
+    | EndChildren
+    | JoinHost
+    | HostsAbsent
+    | RemoveHost
+    | ReleaseRuns
+    | FailUnmet
+    | RerunTimes
+    | SweepRuns
+    | CancelDeleted
+    | SettleJob
+    | SetGate
+    | PauseGate
+    | DeleteGate
+    | SaveCheckpoint
+    | LeaseUsed
+    | RaiseAlert
+    | RaiseOverdue
+    | ReportAlarms
+    | UseSchema
+    | SetByteLimits
+    | BeginIncarnation
+    | ApplyJobs
+    | CreateJobs
+    | SetCalendar
+    | DeleteCalendar
+    | ReplanJob
+    | AdvanceWide
+    | EndWide
+    | SetZones
+    | BeginTzdata
+    | ReplanZones
+    | ClockBase
+    | BeginBackfill
+    | BackfillRuns
+    | EndBackfill
+    | CancelBackfills
+    | EnableAuth
+    | ApplyAccess
+    | RevokeToken
+    | OpenSession
+    | CloseSession
+    | SignIn
+    | EndSessions
+    | RecordAction
+    | AddShard
+    | SetShardState
+    | FoundShard
+    | PlaceNamespace
+    | AdoptNamespace
+    | CloseQueue
+    | OpenQueue
+    | BeginExclusive
+    | EndExclusive
+    | BeginMove
+    | ReportMove
+    | BeginDeparture
+    | AdvanceDeparture
+    | AbortDeparture
+    | BeginArrival
+    | StagePiece
+    | VerifyArrival
+    | ActivateArrival
+    | DiscardArrival
+    | RecordOldWorkers
+    | CopyRows
+    | CopyChecked
+)
+
+
+_encoder = msgspec.msgpack.Encoder()
+_decoder: msgspec.msgpack.Decoder[AnyCommand] = msgspec.msgpack.Decoder(AnyCommand)
+_spec_decoder = msgspec.msgpack.Decoder(JobSpec)
+
+
+def encode(command: Command) -> bytes:
+    return _encoder.encode(trimmed(command))
+
+
+def decode(data: bytes) -> AnyCommand:
+    """Reads a command.
+
+    Raises:
+        UnknownCommand: a newer release wrote it; stop the node.
+        msgspec.DecodeError: the bytes are damaged; stop the node.
+    """
+    try:
+        command = _decoder.decode(data)
+    except msgspec.ValidationError as error:
+        raise UnknownCommand(
+            f"the log contains a command unknown to this release ({error}): a newer release "
+            "wrote it; upgrade this node"
+        ) from error
+    check_schema(command)
+    return command
+
+
+def encode_definition(spec: JobSpec) -> bytes:
+    """Encodes a definition for `CreateJobs`. Equal ones give equal bytes, which caches rely on."""
+    return _encoder.encode(trimmed(spec))
+
+
+def decode_definition(data: bytes) -> JobSpec:
+    """Reads what `encode_definition` wrote; raises msgspec.DecodeError."""
+    return _spec_decoder.decode(data)
+
+
+def schema_needed(command: Command) -> int:
+    """The schema that the cluster must use before this command may be proposed."""
+    if isinstance(command, CreateJobs):
+        return max(
+            [command.schema, *map(definition_schema, map(decode_definition, command.definitions))]
+        )
+    return max(command.schema, required_schema(command))
+
+
+def check_schema(command: Command) -> None:
+    """Raises UnknownCommand if the command enables a schema that this release lacks."""
+    if isinstance(command, UseSchema) and command.level > SCHEMA:
+        raise UnknownCommand(
+            f"the cluster uses command schema {command.level}, but this release supports up to "
+            f"{SCHEMA}; upgrade this node"
+        )
+
+
+def digest(*parts: object) -> bytes:
+    """Hashes a request's body, to distinguish a repeat from another request with the same id."""
+    return hashlib.blake2b(_encoder.encode(trimmed(parts)), digest_size=16).digest()

@@ -1,0 +1,90 @@
+"""Commands about principals, tokens and sessions."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
+from tocsin_node.core.command.base import Command, RequestKey
+from tocsin_node.core.compat import Since
+
+
+class EnableAuth(Command, frozen=True, tag=60):
+    """From now on every node requires tokens, and queue grants apply."""
+
+    schema: ClassVar[int] = 5
+
+
+class ApplyAccess(Command, frozen=True, tag=61):
+    """Replaces the listed principals and namespace policies, and adds the listed tokens."""
+
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    principals: tuple[Principal, ...] = ()
+    namespaces: tuple[NamespacePolicy, ...] = ()
+    tokens: tuple[Token, ...] = ()
+    merge: bool = False  # add to existing roles and grants instead
+    prune: bool = False  # remove or revoke everything that is not listed
+    reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
+    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
+    bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # one without roles is removed
+    prune_bindings: Annotated[bool, Since(6)] = False  # remove those that are not listed
+
+
+class RevokeToken(Command, frozen=True, tag=62):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # the token's id
+    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
+
+
+class OpenSession(Command, frozen=True, tag=63):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    token: Token
+
+    @property
+    def name(self) -> str:
+        return self.token.id
+
+
+class CloseSession(Command, frozen=True, tag=64):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # the id of the session's token
+
+
+class SignIn(Command, frozen=True, tag=120):
+    """Opens a session for an ID token that the leader has verified. It carries no part of it."""
+
+    schema: ClassVar[int] = 6
+
+    session: SignInSession
+    duration_ms: int
+
+
+class EndSessions(Command, frozen=True, tag=121):
+    """Ends the sessions of single sign-on that match both fields. An empty field matches all."""
+
+    schema: ClassVar[int] = 6
+
+    request: RequestKey
+    who: str  # a session's id, a principal or a display name
+    issuer: str = ""
+
+    @property
+    def name(self) -> str:
+        return " ".join(filter(None, (self.who, self.issuer and f"issuer {self.issuer}")))
+
+
+class RecordAction(Command, frozen=True, tag=65):
+    """Adds an administrative call that has no command of its own to the access log."""
+
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # its target

@@ -1,0 +1,80 @@
+"""The base class of commands, and the records that many of them carry."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from tocsin_node.core.access import Actor
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model import (
+    Outcome,
+    Record,
+)
+
+NOTIFY_SCHEMA = 3  # the schema that introduced subscriptions
+
+
+class Behind(Record, frozen=True):
+    """Consecutive nominal times before an occurrence. Both ends are inclusive."""
+
+    from_ms: int
+    to_ms: int
+    count: int
+    excluded: bool = False  # by a calendar; else they follow the decision's `behind_outcome`
+
+
+class Decision(Record, frozen=True):
+    """The leader's decision about a job's oldest undecided times, up to one occurrence.
+
+    `behind_*` describe the times before the occurrence: COALESCED into its run, MISSED under the
+    misfire policy, or SKIPPED during a pause. A decision may have only those. If a calendar
+    excludes some of them, `stretches` lists them in order and replaces `behind_from_ms`,
+    `behind_to_ms` and `behind_count`.
+    """
+
+    occurrence_ms: int | None
+    due_time_ms: int = 0
+    late: bool = False  # the occurrence itself is a misfire
+    behind_from_ms: int = 0
+    behind_to_ms: int = 0
+    behind_count: int = 0  # 0: none
+    behind_outcome: Outcome = Outcome.COALESCED
+    behind_reason: str = ""  # for SKIPPED, if it is not a pause
+    stretches: tuple[Behind, ...] = ()
+
+    @property
+    def first_ms(self) -> int | None:
+        """The oldest nominal time that it decides; None: it decides none."""
+        if self.stretches:
+            return self.stretches[0].from_ms
+        return self.behind_from_ms if self.behind_count else self.occurrence_ms
+
+
+class Plan(Record, frozen=True):
+    """The mark that a decision moves to, and the first nominal time after it."""
+
+    mark_time_ms: int
+    next_time_ms: int | None
+    due_time_ms: int | None
+
+
+class RequestKey(Record, frozen=True):
+    """Identifies a request. One with the same id and digest is a repeat."""
+
+    id: str
+    digest: bytes
+    sent_time_ms: int = 0  # when the caller first sent it; 0: unknown
+    scope: Annotated[str, Since(5)] = ""  # the id is unique within a namespace, or `@principal`
+    actor: Annotated[Actor | None, Since(5)] = None  # see rules/access_log.py; None without auth
+
+
+class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Base of all commands.
+
+    `schema` is the command schema that introduced the command or its current meaning. It is
+    proposed only once every member supports that schema.
+    """
+
+    schema: ClassVar[int] = 1

@@ -1,0 +1,159 @@
+"""Commands of bulk operations: calendar changes, tzdata updates and backfills."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model import (
+    CalendarSpec,
+    Schedule,
+    ZoneRules,
+)
+from tocsin_node.core.rerun import RerunJob
+
+
+class SetCalendar(Command, frozen=True, tag=30):
+    """Creates or changes an exclusion calendar. A bulk operation then replans its jobs."""
+
+    request: RequestKey
+    name: str
+    version: int  # the one that it replaces; 0: there is none
+    spec: CalendarSpec
+
+
+class DeleteCalendar(Command, frozen=True, tag=31):
+    request: RequestKey
+    name: str
+    version: int  # 0: any
+
+
+class ReplanJob(Command, frozen=True, tag=32):
+    """A step of a bulk operation: decides a job up to the planning time, and replans it.
+
+    `decisions` follow the old plan. If they do not fit in one entry, `settled` is False: only the
+    job's mark moves, and further steps follow.
+    """
+
+    change: int  # id of the bulk operation
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    decisions: tuple[Decision, ...]
+    plan: Plan
+    settled: bool
+    calendars: tuple[int, ...]  # the calendar versions of the new plan
+
+
+class AdvanceWide(Command, frozen=True, tag=33):
+    """Records that a bulk operation has finished all names up to a cursor."""
+
+    change: int
+    cursor: str
+
+
+class EndWide(Command, frozen=True, tag=34):
+    """Ends a bulk operation."""
+
+    change: int
+
+
+class SetZones(Command, frozen=True, tag=35):
+    """Stores zone rules before a plan uses them. Rules that are already stored do not change."""
+
+    schema: ClassVar[int] = 2
+
+    rules: tuple[ZoneRules, ...]
+
+
+class BeginTzdata(Command, frozen=True, tag=36):
+    """Switches to another tzdata release. A bulk operation then replans the affected jobs.
+
+    `SetZones` must have stored the new rules.
+    """
+
+    schema: ClassVar[int] = 2
+
+    before: str  # the release that it replaces
+    release: str
+    zones: tuple[str, ...]  # the zones in use whose rules change
+    total: int  # jobs in those zones
+
+
+class ReplanZones(Command, frozen=True, tag=37):
+    """A step of a tzdata update: replans a job from its mark with the new rules."""
+
+    schema: ClassVar[int] = 2
+
+    change: int  # id of the bulk operation
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    schedules: tuple[Schedule, ...]  # unchanged except for `rules`, `decided_s` and `late_s`
+    plan: Plan
+
+
+class BeginBackfill(Command, frozen=True, tag=49):
+    """Begins to run occurrences that never ran, a limited number at a time.
+
+    If `again` holds the request id, every occurrence runs, under a name that includes that id.
+    """
+
+    request: RequestKey
+    name: str
+    uid: int
+    from_ms: int
+    to_ms: int
+    at_once: int  # limit on its unfinished runs
+    total: int
+    again: str = ""
+    rerun: Annotated[tuple[RerunJob, ...], Since(6)] = ()  # this job and its downstream jobs
+
+
+class RerunTimes(Command, frozen=True, tag=102):
+    """Creates the next runs of a downstream job in a backfill."""
+
+    schema: ClassVar[int] = 6
+
+    change: int
+    job: str
+    created: int  # before this command
+    count: int
+
+
+class BackfillRuns(Command, frozen=True, tag=50):
+    """Creates the runs of consecutive occurrences in one ledger range, and splits that range.
+
+    The parts on both sides must end at nominal times, which only the leader can compute.
+    """
+
+    change: int
+    uid: int
+    times: tuple[int, ...]
+    range_from_ms: int = 0
+    range_to_ms: int = 0
+    left_to_ms: int = 0
+    left_count: int = 0  # 0: the range begins with the first of `times`
+    right_from_ms: int = 0
+    right_count: int = 0
+
+
+class EndBackfill(Command, frozen=True, tag=51):
+    """Ends a backfill. With `cancelled`, it also cancels its pending runs."""
+
+    request: RequestKey  # empty if the leader proposed it
+    change: int
+    cancelled: bool
+
+
+class CancelBackfills(Command, frozen=True, tag=53):
+    """Ends a job's active backfill, if any, and cancels the waiting runs of all its backfills."""
+
+    schema: ClassVar[int] = 7
+
+    request: RequestKey
+    name: str
+    downstream: tuple[str, ...]  # the other jobs whose runs the caller may cancel

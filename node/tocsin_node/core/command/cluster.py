@@ -1,0 +1,129 @@
+"""Commands about terms, schemas, limits and the roster of hosts."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from tocsin_node.core.command.base import Command, RequestKey
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model import (
+    SECOND_MS,
+    ByteLimits,
+    Limits,
+    ScopeKind,
+)
+
+
+class BeginTerm(Command, frozen=True, tag=1):
+    """First command of a leader: its term, its limits, and where its clock came from."""
+
+    term: int
+    node_id: str
+    limits: Limits
+    clock_source: str  # of its cluster time: "continued", "majority", "trusted" or "none"
+    tzdata: str = ""  # release of its time zone database
+
+
+class SetGate(Command, frozen=True, tag=16):
+    """Sets the limits of a queue or namespace, without pausing or resuming it."""
+
+    request: RequestKey
+    kind: ScopeKind
+    name: str
+    version: int  # 0: any
+    max_held: int
+    rate_runs: int
+    burst: int
+    rate_interval_ms: int = SECOND_MS
+
+
+class PauseGate(Command, frozen=True, tag=17):
+    """Stops or resumes the grants of a queue or a namespace."""
+
+    request: RequestKey
+    kind: ScopeKind
+    name: str
+    paused: bool
+    note: str
+    # When the pause ends. In a resume, if not 0: only a pause that ends at this time.
+    until_ms: Annotated[int, Since(6)] = 0
+
+
+class DeleteGate(Command, frozen=True, tag=18):
+    request: RequestKey
+    kind: ScopeKind
+    name: str
+    version: int  # 0: any
+
+
+class ClockBase(Command, frozen=True, tag=38):
+    """Records the source of the leader's cluster time. The entry's stamp is the new base."""
+
+    source: str
+    node_id: str = ""  # whose wall clock is trusted
+    forward_ms: int = 0  # how far cluster time jumped forward
+
+
+class UseSchema(Command, frozen=True, tag=24):
+    """Enables the commands up to a schema, once every member supports it."""
+
+    level: int
+
+
+class SetByteLimits(Command, frozen=True, tag=80):
+    """Sets the totals for outputs, payloads and checkpoints."""
+
+    schema: ClassVar[int] = 5
+
+    limits: ByteLimits
+
+
+class BeginIncarnation(Command, frozen=True, tag=40):
+    """Gives the cluster a new incarnation id, by which data from an earlier one is recognized.
+
+    With `restored`, the log continues from a backup, and every lease ends: its worker may have
+    finished the run since.
+    """
+
+    before: str  # the previous id; empty for a new cluster
+    incarnation: str
+    restored: bool
+
+
+class ReportAlarms(Command, frozen=True, tag=90):
+    """Records how many alarms of one kind the leader has now."""
+
+    schema: ClassVar[int] = 6
+
+    kind: str
+    count: int
+    text: str
+
+
+class JoinHost(Command, frozen=True, tag=107):
+    """Adds a host to the roster of some queues, or notes that it is back."""
+
+    schema: ClassVar[int] = 6
+
+    name: str
+    queues: tuple[str, ...]
+    principal: str
+    labels: tuple[tuple[str, str], ...]
+
+
+class HostsAbsent(Command, frozen=True, tag=108):
+    """Marks hosts as absent, or removes them, unless they have joined since a log index."""
+
+    schema: ClassVar[int] = 6
+
+    hosts: tuple[tuple[str, str], ...]  # queue and name
+    seen_index: int
+    remove: bool
+
+
+class RemoveHost(Command, frozen=True, tag=109):
+    schema: ClassVar[int] = 6
+
+    request: RequestKey
+    name: str
+    queue: str  # empty: from all

@@ -1,0 +1,181 @@
+"""Commands that change jobs or decide their occurrences."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from tocsin_node.core.command.base import NOTIFY_SCHEMA, Command, Decision, Plan, RequestKey
+from tocsin_node.core.compat import Since, required_schema
+from tocsin_node.core.model import (
+    RELEASED_EVENTS,
+    JobSpec,
+)
+
+
+class CreateJob(Command, frozen=True, tag=2):
+    """Creates a job. `decisions` cover `at` times that are already past."""
+
+    request: RequestKey
+    name: str
+    spec: JobSpec
+    decisions: tuple[Decision, ...]
+    plan: Plan
+
+    @property
+    def schema(self) -> int:  # type: ignore[override]
+        return definition_schema(self.spec)
+
+
+class UpdateJob(Command, frozen=True, tag=3):
+    """Edits a job. `decisions` cover the times that came due under the old version."""
+
+    request: RequestKey
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    spec: JobSpec
+    decisions: tuple[Decision, ...]
+    plan: Plan
+
+    @property
+    def schema(self) -> int:  # type: ignore[override]
+        return definition_schema(self.spec)
+
+
+class DeleteJob(Command, frozen=True, tag=4):
+    request: RequestKey
+    name: str
+    version: int  # 0: any
+    cancel_active: bool
+
+
+class PauseJob(Command, frozen=True, tag=5):
+    """Pauses a job. `decisions` cover the times that came due before the pause."""
+
+    request: RequestKey
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    note: str
+    decisions: tuple[Decision, ...]
+    plan: Plan
+    hold: Annotated[bool, Since(6)] = False
+    until_ms: Annotated[int, Since(6)] = 0
+
+
+class ResumeJob(Command, frozen=True, tag=6):
+    """Resumes a job. `decisions` cover the times that came due during the pause."""
+
+    request: RequestKey
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    decisions: tuple[Decision, ...]
+    plan: Plan
+    until_ms: Annotated[int, Since(6)] = 0  # if not 0, only a pause that ends at this time
+
+
+class TriggerJob(Command, frozen=True, tag=7):
+    request: RequestKey
+    name: str
+    payload: bytes | None
+    trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
+    # The run is due after the delay, counted from the entry's time, and not before `at_time_ms`.
+    delay_ms: Annotated[int, Since(6)] = 0
+    at_time_ms: Annotated[int, Since(6)] = 0
+    params: Annotated[bytes, Since(6)] = b""  # see `Origin.params`
+    version: Annotated[int, Since(6)] = 0  # of the job that its input was checked against; 0: none
+    default_args: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.default_args`
+
+
+class Fire(Command, frozen=True, tag=8):
+    """Decides the nominal times of a job from its mark up to the plan's."""
+
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    decisions: tuple[Decision, ...]
+    plan: Plan
+
+
+class CancelDeleted(Command, frozen=True, tag=26):
+    """Cancels a slice of a deleted job's remaining runs."""
+
+    job: str
+    uid: int
+    names: tuple[str, ...]
+
+
+class SettleJob(Command, frozen=True, tag=27):
+    """Decides some past nominal times, even if jitter still delays them.
+
+    It precedes an edit that has too many such times to decide in one entry.
+    """
+
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    decisions: tuple[Decision, ...]
+    plan: Plan
+
+
+class RaiseAlert(Command, frozen=True, tag=23):
+    """Raises the alert of a job that has not succeeded in time."""
+
+    name: str
+    uid: int
+
+
+class RaiseOverdue(Command, frozen=True, tag=95):
+    """Raises the event of a finish deadline that has passed."""
+
+    schema: ClassVar[int] = 6
+
+    name: str  # of its `FinishDeadline`
+
+
+class ApplyJobs(Command, frozen=True, tag=42):
+    """Creates and edits many jobs independently, under one request.
+
+    The items' own request keys are empty. A string stands for a job that needs no command: `=` if
+    it is unchanged, or the reason why it was rejected. A repeat can then get the same answer.
+    """
+
+    request: RequestKey
+    items: tuple[CreateJob | UpdateJob | str, ...]
+
+    @property
+    def schema(self) -> int:  # type: ignore[override]
+        return max((each.schema for each in self.items if not isinstance(each, str)), default=1)
+
+
+class CreateJobs(Command, frozen=True, tag=52):
+    """A compact `ApplyJobs` that only creates jobs, stored by column.
+
+    All are planned from one instant, and none decides a past time. A column of equal values may
+    hold just one.
+    """
+
+    schema: ClassVar[int] = 4
+
+    request: RequestKey
+    mark_time_ms: int
+    definitions: list[bytes]  # from `encode_definition`, without payloads
+    next_times_ms: list[int | None]  # the first nominal time of each definition
+    names: list[str]
+    numbers: list[int]  # which of the definitions each job has
+    delays_ms: list[int]  # how long after its nominal time each job is due
+    payloads: list[bytes]
+
+
+def definition_schema(spec: JobSpec) -> int:
+    """The schema that a definition needs. An older release would ignore its newer parts."""
+    if spec.notify is None:
+        return max(required_schema(spec), Command.schema)
+    released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
+    return max(required_schema(spec), NOTIFY_SCHEMA if released else 6)

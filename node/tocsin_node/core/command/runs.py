@@ -1,0 +1,183 @@
+"""Commands that change runs and leases."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from tocsin_node.core.command.base import Command, RequestKey
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model import (
+    AttemptOutcome,
+    Record,
+)
+
+
+class CancelRuns(Command, frozen=True, tag=9):
+    request: RequestKey
+    names: tuple[str, ...]
+    reason: str
+
+
+class Grant(Command, frozen=True, tag=10):
+    """Gives a run to a worker process; the entry's index becomes the fencing token."""
+
+    run: str
+    worker_id: str
+    instance_id: str
+
+
+class Complete(Command, frozen=True, tag=11):
+    """A worker's report about the attempt that holds `token`."""
+
+    run: str
+    token: int
+    outcome: AttemptOutcome  # SUCCEEDED, FAILED or CANCELLED
+    result: bytes = b""
+    error_kind: str = ""
+    error_message: str = ""
+    retryable: bool = True
+    retry_after_ms: int = 0
+    details: Annotated[bytes, Since(5)] = b""  # stored with the attempt
+
+
+class Release(Command, frozen=True, tag=12):
+    """Ends a lease whose attempt never began, without using an attempt."""
+
+    run: str
+    token: int
+    reason: str
+    withdrawn: Annotated[bool, Since(6)] = False  # its slot went to another shard; it never counts
+
+
+class Expire(Command, frozen=True, tag=13):
+    """Ends a lease that the leader judged overdue."""
+
+    run: str
+    token: int
+
+
+class Lapse(Command, frozen=True, tag=14):
+    """Cancels a run that missed its start deadline."""
+
+    run: str
+
+
+class AdvanceFence(Command, frozen=True, tag=20):
+    """Presents a live lease's token for a resource. Older tokens are then rejected."""
+
+    run: str
+    token: int
+    resource: str
+    ttl_ms: int
+
+
+class RetryRuns(Command, frozen=True, tag=15):
+    """Retries failed or cancelled runs, with all their attempts available again."""
+
+    request: RequestKey
+    names: tuple[str, ...]
+    current_definition: Annotated[bool, Since(5)] = False
+    ignore_needs: Annotated[bool, Since(6)] = False  # also releases runs that wait for them
+
+
+class NeededTimes(Record, frozen=True):
+    """The nominal times of an upstream job in (after_ms, until_ms]."""
+
+    job: str
+    after_ms: int
+    until_ms: int
+
+
+class ReleaseRuns(Command, frozen=True, tag=100):
+    """Lets runs start whose needs were met at a log index, by these upstream times."""
+
+    schema: ClassVar[int] = 6
+
+    runs: tuple[str, ...]
+    seen_index: int
+    times: tuple[NeededTimes, ...]
+
+
+class FailUnmet(Command, frozen=True, tag=101):
+    """Fails a run whose needs were not met at a log index, and that may wait no longer."""
+
+    schema: ClassVar[int] = 6
+
+    run: str
+    seen_index: int
+    cause: str
+
+
+class MoveRuns(Command, frozen=True, tag=19):
+    """Restarts waiting runs with their job's definition, if its queue or handler has changed."""
+
+    request: RequestKey
+    names: tuple[str, ...]
+
+    schema: ClassVar[int] = 6
+
+
+class SweepRuns(Command, frozen=True, tag=25):
+    """Cancels or retries one slice of the runs that a filter matches.
+
+    Runs created after the first slice are left alone. Progress is stored with the request id, so a
+    new leader can continue, and a repeat changes nothing twice.
+    """
+
+    request: RequestKey
+    retry: bool  # else cancel
+    names: tuple[str, ...]
+    reason: str
+    last: bool
+    current_definition: Annotated[bool, Since(5)] = False
+    ignore_needs: Annotated[bool, Since(6)] = False
+
+
+class LeaseUsed(Command, frozen=True, tag=22):
+    """Records how long a lease has had no heartbeat; 0 means that it was renewed."""
+
+    run: str
+    token: int
+    used_ms: int
+
+
+class SaveCheckpoint(Command, frozen=True, tag=21):
+    """Stores an attempt's checkpoint, for the next attempt to resume from."""
+
+    run: str
+    token: int
+    data: bytes
+
+
+class AdvanceParent(Command, frozen=True, tag=105):
+    """Starts a parent if it waits, then creates or cancels the next of its children."""
+
+    schema: ClassVar[int] = 6
+
+    run: str
+
+
+class EndChildren(Command, frozen=True, tag=106):
+    """Cancels or fails children of one parent that have not changed since a log index.
+
+    From schema 7, naming a started parent cancels the children that it has yet to create.
+    """
+
+    schema: ClassVar[int] = 6
+
+    runs: tuple[str, ...]
+    seen_index: int
+    reason: str
+    fail: bool = False  # only with `hand_over`
+    hand_over: bool = False  # the next child on the host covers its times; not for a leased one
+
+
+class RescheduleRun(Command, frozen=True, tag=210):
+    """Changes the due time of a triggered run that has not started. Times are as in a trigger."""
+
+    schema: ClassVar[int] = 7
+
+    request: RequestKey
+    name: str
+    delay_ms: int
+    at_time_ms: int

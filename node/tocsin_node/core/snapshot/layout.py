@@ -1,0 +1,127 @@
+"""The versions of the snapshot format, and the records that hold its largest sections."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+import msgspec
+
+from tocsin_node.core.model import (
+    AlertState,
+    JobSpec,
+    Limits,
+    Origin,
+    Record,
+    Request,
+    Restored,
+    Run,
+    RunProgress,
+    TimeBase,
+)
+
+OLDEST_SNAPSHOT_VERSION = 5  # the first released one; never raise it
+SNAPSHOT_VERSION = 5
+FORM = 7  # version of the exact encoding; nodes compare state digests only if it is equal
+
+_T = TypeVar("_T")
+
+
+class _Jobs(Record, frozen=True):
+    """Jobs in a snapshot, by column. A column of equal values holds just one.
+
+    Most instants are stored as offsets from another column, so that they are usually equal too.
+    """
+
+    name: list[str]
+    uid: list[int]
+    version: list[int]  # offset from uid
+    template: list[int]  # numbered in order of first use
+    create_time_ms: list[int]
+    update_time_ms: list[int]  # offset from create_time_ms
+    anchor_time_ms: list[int]  # offset from create_time_ms
+    mark_time_ms: list[int]  # offset from anchor_time_ms
+    next_time_ms: list[int | None]
+    due_time_ms: list[int | None]  # offset from next_time_ms, if that is set
+    paused: list[bool]
+    pause_note: list[str]
+    deleted: list[bool]
+    version_mark_time_ms: list[int]  # offset from anchor_time_ms
+    run_count: list[int]
+    watch: list[AlertState | None]
+    payload: list[bytes]
+
+
+class _Requests(Record, frozen=True):
+    """Requests in a snapshot, by column like `_Jobs`."""
+
+    id: list[str]
+    digest: list[bytes]
+    subject: list[str]
+    index: list[int]
+    time_ms: list[int]
+
+    def each(self) -> Iterator[Request]:
+        # Requests of one entry share the objects for their index and time.
+        numbers: dict[int, int] = {}
+        count, share = len(self.id), numbers.setdefault
+        indexes = expand(list(map(share, self.index, self.index)), count)
+        times = expand(list(map(share, self.time_ms, self.time_ms)), count)
+        return map(Request, self.digest, self.subject, indexes, times)
+
+
+class _Runs(Record, frozen=True):
+    """Runs in a snapshot, by column like `_Jobs`. Equal origins and stages are stored once."""
+
+    name: list[str]
+    job: list[str]
+    uid: list[int]
+    version: list[int]
+    origins: list[Origin]
+    origin: list[int]  # position in `origins`
+    stages: list[RunProgress]
+    stage: list[int]
+    result: list[bytes]
+
+    def each(self, templates: Iterable[JobSpec]) -> Iterator[Run]:
+        """Rebuilds the runs."""
+        count = len(self.name)
+        return map(
+            Run,
+            self.name,
+            self.job,
+            expand(self.uid, count),
+            expand(self.version, count),
+            [self.origins[place] for place in expand(self.origin, count)],
+            [self.stages[place] for place in expand(self.stage, count)],
+            templates,
+            expand(self.result, count),
+        )
+
+
+class _Head(Record, frozen=True):
+    """First chunk of a snapshot."""
+
+    snapshot_version: int
+    index: int
+    term: int
+    time_ms: int
+    limits: Limits
+    request_floor_ms: int = 0
+    schema: int = 1
+    incarnation: str = ""
+    restored: Restored | None = None
+    base: TimeBase | None = None
+    tzdata: str = ""
+
+
+class _Section(Record, frozen=True):
+    """Every chunk after the first: rows of one section, in the order of `Captured.chunks`."""
+
+    name: str
+    rows: msgspec.Raw
+
+
+def expand(values: list[_T], count: int) -> list[_T]:
+    """Expands a column that `_once` shortened."""
+    return values * count if len(values) == 1 else values

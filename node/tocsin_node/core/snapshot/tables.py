@@ -1,0 +1,293 @@
+"""The sections of a snapshot that are plain lists of rows: how each is read and loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import Any, NamedTuple
+
+from tocsin_node.core.access import (
+    AccessEvent,
+    Binding,
+    NamespacePolicy,
+    Principal,
+    SignInSession,
+    Token,
+)
+from tocsin_node.core.copies import Copied
+from tocsin_node.core.model import (
+    Alarm,
+    BulkOperation,
+    ByteLimits,
+    Dropped,
+    Fence,
+    FinishDeadline,
+    Host,
+    Pause,
+    ScopeLimits,
+    Term,
+    namespace_of,
+)
+from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
+from tocsin_node.core.rerun import Rerun
+from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
+from tocsin_node.core.store.retention import Results
+from tocsin_node.core.store.runs import ENTER, shelve_runs
+from tocsin_node.core.store.shelves import runs_in
+from tocsin_node.core.store.state import State
+from tocsin_node.core.store.transfers import Halt, Transfer
+
+
+def _load_finished(state: State, name: str) -> None:
+    run = state.runs[name]
+    ENTER[run.stage.state](state, state.index_for(run), run)
+
+
+def _load_term(state: State, term: Term) -> None:
+    state.terms.append(term)
+
+
+def _load_fence(state: State, fence: Fence) -> None:
+    state.fences.put(fence)
+
+
+def _load_wide(state: State, change: BulkOperation) -> None:
+    state.put_wide(change)
+
+
+def _load_failing(state: State, row: tuple[str, int]) -> None:
+    state.failing[row[0]] = row[1]
+
+
+def _load_streak(state: State, row: tuple[str, int]) -> None:
+    state.streaks[row[0]] = row[1]
+
+
+def _load_reported(state: State, row: tuple[str, tuple[str, ...]]) -> None:
+    state.reported[row[0]] = row[1]
+
+
+def _load_alarm(state: State, alarm: Alarm) -> None:
+    state.alarms[alarm.kind] = alarm
+
+
+def _load_rerun(state: State, rerun: Rerun) -> None:
+    state.reruns[rerun.id] = rerun
+
+
+def _load_dropped(state: State, dropped: Dropped) -> None:
+    state.dropped_events[dropped.job] = dropped
+
+
+def _load_auth(state: State, enabled: bool) -> None:
+    state.access.enabled = enabled
+
+
+def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> None:
+    state.access.put(record)
+
+
+def _load_sharding(state: State, record: Shard | Placement | Ownership | Anchor) -> None:
+    state.sharding.put(record)
+
+
+def _load_old_worker(state: State, row: tuple[str, int]) -> None:
+    state.sharding.old_workers[row[0]] = row[1]
+
+
+def _load_copied(state: State, copied: Copied) -> None:
+    state.sharding.copied = copied
+
+
+def _load_move(state: State, record: Move | Exclusive | Departure | Arrival) -> None:
+    state.moves.put(record)
+
+
+def _load_byte_limits(state: State, limits: ByteLimits) -> None:
+    state.byte_limits = limits
+
+
+def _shelved(state: State) -> list[tuple[int, int]]:
+    indexes = state.usage.finished.next_index, state.usage.outputs.next_index
+    return [indexes] if any(indexes) else []
+
+
+def _load_shelved(state: State, indexes: tuple[int, int]) -> None:
+    usage = state.usage
+    usage.rank()
+    while shelve_runs(state, indexes[0]) or usage.shelve_outputs(indexes[1]):
+        pass
+    usage.finished.next_index, usage.outputs.next_index = indexes
+
+
+def _load_request_floor(state: State, row: tuple[str, int]) -> None:
+    state.requests.floors[row[0]] = row[1]
+
+
+def _load_admin_evicted(state: State, sequence: int) -> None:
+    state.access.admin_evicted_sequence = sequence
+
+
+def _load_gate(state: State, gate: ScopeLimits) -> None:
+    state.put_gate(gate)
+
+
+class Table(NamedTuple):
+    """A section of immutable rows. An empty one is not written, so older nodes never see it."""
+
+    name: str
+    row_type: Any
+    rows: Callable[[State], Iterable[Any]]  # in an order that follows from the log
+    load: Callable[[State, Any], None]  # one row
+
+
+def _shelf_table(resource: str, part: str) -> Table:
+    """The `spared` or `released` runs on the `finished` or `outputs` shelves."""
+
+    def load(state: State, name: str) -> None:
+        shelf = getattr(state.usage, resource)[namespace_of(name)]
+        (shelf.spare if part == "spared" else shelf.release)(name)
+
+    return Table(
+        f"{part}_{resource}", str, lambda state: runs_in(getattr(state.usage, resource), part), load
+    )
+
+
+# Written after jobs and runs, in this order. Append new sections.
+TABLES = (
+    Table(
+        "finished", str, lambda state: chain.from_iterable(state.finished.pieces()), _load_finished
+    ),
+    Table("terms", Term, lambda state: state.terms, _load_term),
+    Table("fences", Fence, lambda state: state.fences.values(), _load_fence),
+    Table("gates", ScopeLimits, lambda state: state.gates.values(), _load_gate),
+    Table("wide", BulkOperation, lambda state: state.wide.values(), _load_wide),
+    Table("failing", tuple[str, int], lambda state: state.failing.items(), _load_failing),
+    Table("dropped_events", Dropped, lambda state: state.dropped_events.values(), _load_dropped),
+    Table("auth", bool, lambda state: [True] if state.access.enabled else [], _load_auth),
+    Table("principals", Principal, lambda state: state.access.principals.values(), _load_access),
+    Table("tokens", Token, lambda state: state.access.tokens.values(), _load_access),
+    Table(
+        "namespaces", NamespacePolicy, lambda state: state.access.namespaces.values(), _load_access
+    ),
+    Table(
+        "access_log",
+        AccessEvent,
+        lambda state: chain(state.access.admin_events, state.access.other_events()),
+        lambda state, event: state.access.append(event, state.schema),
+    ),
+    Table(
+        "byte_limits",
+        ByteLimits,
+        lambda state: [] if state.byte_limits == ByteLimits() else [state.byte_limits],
+        _load_byte_limits,
+    ),
+    Table(
+        "results",
+        Results,
+        lambda state: state.retention.results.values(),
+        lambda state, results: state.retention.put(results),
+    ),
+    Table(
+        "results_since",
+        tuple[int, int],
+        lambda state: state.retention.beginning(),
+        lambda state, since: state.retention.begin(since),
+    ),
+    Table(
+        "evicted",
+        tuple[str, int],
+        lambda state: state.retention.evicted.items(),
+        lambda state, row: state.retention.note_eviction(*row),
+    ),
+    Table("shelved", tuple[int, int], _shelved, _load_shelved),
+    _shelf_table("finished", "spared"),
+    _shelf_table("finished", "released"),
+    _shelf_table("outputs", "spared"),
+    _shelf_table("outputs", "released"),
+    Table(
+        "request_floors",
+        tuple[str, int],
+        lambda state: state.requests.floors.items(),
+        _load_request_floor,
+    ),
+    Table(
+        "admin_evicted",
+        int,
+        lambda state: filter(None, [state.access.admin_evicted_sequence]),
+        _load_admin_evicted,
+    ),
+    Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
+    Table("reruns", Rerun, lambda state: state.reruns.values(), _load_rerun),
+    Table("pauses", Pause, lambda state: state.pauses.values(), State.put_pause),
+    Table("deadlines", FinishDeadline, lambda state: state.deadlines.values(), State.put_deadline),
+    Table(
+        "reported",
+        tuple[str, tuple[str, ...]],
+        lambda state: state.reported.items(),
+        _load_reported,
+    ),
+    Table("alarms", Alarm, lambda state: state.alarms.values(), _load_alarm),
+    Table(
+        "bindings",
+        Binding,
+        lambda state: state.access.sign_ins.bindings.values(),
+        lambda state, binding: state.access.sign_ins.put_binding(binding),
+    ),
+    Table(
+        "sign_ins",
+        SignInSession,
+        lambda state: state.access.sign_ins.sessions.values(),
+        lambda state, session: state.access.sign_ins.put_session(session),
+    ),
+    Table(
+        "hosts",
+        Host,
+        lambda state: state.roster.hosts.values(),
+        lambda state, host: state.roster.put(host),
+    ),
+    Table(
+        "transfers",
+        Transfer,
+        lambda state: state.transfers.incoming.values(),
+        lambda state, transfer: state.transfers.put(transfer),
+    ),
+    Table(
+        "transfer_pieces",
+        tuple[tuple[int, int], bytes],
+        lambda state: state.transfers.pieces.items(),
+        lambda state, row: state.transfers.load_piece(row),
+    ),
+    Table(
+        "halts",
+        tuple[str, tuple[Halt, ...]],
+        lambda state: state.transfers.halts.items(),
+        lambda state, row: state.transfers.load_halts(row),
+    ),
+    Table(
+        "shard",
+        tuple[int, int],
+        lambda state: state.sharding.identity(),
+        lambda state, row: state.sharding.load_identity(row),
+    ),
+    Table("shards", Shard, lambda state: state.sharding.shards.values(), _load_sharding),
+    Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
+    Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
+    Table("anchors", Anchor, lambda state: state.sharding.anchors.values(), _load_sharding),
+    Table(
+        "old_workers",
+        tuple[str, int],
+        lambda state: state.sharding.old_workers.items(),
+        _load_old_worker,
+    ),
+    Table(
+        "copied",
+        Copied,
+        lambda state: [] if state.sharding.copied == Copied() else [state.sharding.copied],
+        _load_copied,
+    ),
+    Table("moves", Move, lambda state: state.moves.history.values(), _load_move),
+    Table("exclusive", Exclusive, lambda state: filter(None, [state.moves.exclusive]), _load_move),
+    Table("departure", Departure, lambda state: filter(None, [state.moves.departure]), _load_move),
+    Table("arrival", Arrival, lambda state: filter(None, [state.moves.arrival]), _load_move),
+)
