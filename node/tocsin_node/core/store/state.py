@@ -2,7 +2,7 @@
 
 State holds the fields, lookups and simple setters. Changes that affect several indexes are
 functions in jobs.py, runs.py, history.py and keys.py. Only machine.py and the code it
-calls change replicated data. Indexes are never replicated; snapshot.py rebuilds them.
+calls change replicated data. Indexes are never replicated; a restore rebuilds them.
 Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
 """
 
