@@ -26,6 +26,7 @@ from pydantic import (
 )
 from typing_extensions import TypeAliasType
 
+from tests.support.generated_values import receive
 from tocsin import AttemptFailed, Job, SyncError, Trigger, Worker
 from tocsin.testing import Cluster, run_handler
 
@@ -84,6 +85,10 @@ class Owner(BaseModel):
     photo: bytes = b""
 
 
+class Reading(BaseModel):
+    value: float | None
+
+
 class Named(TypedDict):
     name: str
 
@@ -123,7 +128,7 @@ def declare(kind, worker=None, **options):
 
 def deliver(kind, value):
     job, received = declare(kind)
-    run_handler(job, arguments=json.loads(job.payload(value)))
+    receive(job, job.payload(value))
     return received[0]
 
 
@@ -212,6 +217,7 @@ def test_a_parameter_without_a_type_gets_json_and_the_sender_warns_once(caplog):
         (Hidden, Hidden(count=7), r"item\.count is excluded"),
         (Doubled, Doubled(count=1), r"item\.count would arrive with another value"),
         (Named, {"name": "a", "age": 1}, "lose some of its keys"),
+        (Reading, Reading(value=float("nan")), r"item\.value|Out of range"),
         (float, 2**53 + 1, "sent as int"),
         (Count, -1, "greater than 0"),
         (list[Count], [-1], "greater than 0"),
@@ -311,6 +317,12 @@ async def test_a_secret_is_refused_without_an_annotation():
             await cluster.client.trigger_many([Trigger("a", args={"login": LOGIN})])
         assert await cluster.runs("a") == []
     assert Job.json(text="**********") == b'{"text": "**********"}'
+
+
+def test_a_model_that_json_would_change_causes_a_warning_without_an_annotation(caplog):
+    assert json.loads(Job.json(items=[Patch(), ALIASED]))["items"][1]["out"] == 7
+    (warning,) = caplog.messages
+    assert warning.startswith("Aliased.written would arrive with another value in a @worker.job")
 
 
 def test_an_option_that_is_passed_as_an_argument_points_to_using():

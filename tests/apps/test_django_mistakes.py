@@ -105,3 +105,59 @@ def test_lazy_text_is_sent_as_text_and_a_model_is_refused_with_advice(run):
             confirm.payload(Order())
     """)
     assert printed == '{"text": "Thanks"}\n'
+
+
+def test_trigger_on_commit_takes_and_refuses_what_trigger_does(run):
+    printed = run("""
+        django.setup()
+        import datetime, pydantic
+        from django.db import transaction
+        from tocsin.django import trigger_on_commit, worker
+
+        class Note(pydantic.BaseModel):
+            text: str = pydantic.Field("", exclude=True)
+
+        @worker.job(params=["day"])
+        def invoice(day: datetime.date, note: Note | None = None):
+            return day.year
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                await cluster.serve(worker)
+                await worker.sync_async()
+                await asyncio.to_thread(order, datetime.date(2027, 1, 2))
+                await cluster.advance(1)
+                print([run.result_json for run in await cluster.runs("invoice")])
+
+        @transaction.atomic
+        def order(day):
+            trigger_on_commit(invoice, day=day)
+            with pytest.raises(ValueError, match="parameter day"):
+                trigger_on_commit(invoice, day="soon")
+            with pytest.raises(TypeError, match="missing a required argument: 'day'"):
+                trigger_on_commit(invoice)
+            with pytest.raises(ValueError, match="note.text is excluded"):
+                trigger_on_commit(invoice, day, Note(text="a"))
+
+        asyncio.run(main())
+    """)
+    assert printed == "[2027]\n"
+
+
+def test_the_sync_reports_a_transaction_above_the_job(run):
+    printed = run("""
+        django.setup()
+        from django.db import transaction
+        from tocsin.django import worker
+
+        @transaction.atomic
+        @worker.job
+        def transfer(): ...
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                print(*(await worker.sync_async(cluster.client)).warnings)
+
+        asyncio.run(main())
+    """)
+    assert printed.startswith("__main__.transfer: runs do not pass through the decorator above")

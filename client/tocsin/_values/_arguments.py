@@ -11,9 +11,11 @@ forms, in order of preference:
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import logging
+import sys
 from collections import deque
 from collections.abc import Mapping
 from typing import Any
@@ -32,14 +34,16 @@ _UNWRITABLE = (TypeError, ValueError, LookupError, AttributeError, NameError, Re
 def encode_arguments(arguments: Mapping[str, Any]) -> bytes:
     """Encodes the arguments of a function whose annotations are unknown, in their usual form.
 
+    A plain handler expects that form, so a model that would not survive it only causes a warning.
+
     Raises:
         TypeError: A value has no JSON form, or is a secret.
         ValueError: A value contains NaN, an infinite number, or itself.
     """
-    payload = _json.encode(dict(arguments))
-    if _MASKED in payload:
-        for name, value in arguments.items():
-            _refuse_secrets(value, name)
+    payload = _encode_without_secrets(arguments)
+    if "pydantic" in sys.modules and payload.find(b"{", 1) > 0:
+        with contextlib.suppress(*_UNWRITABLE):
+            _json.plain(dict(arguments), _warn_if_changed)
     return payload
 
 
@@ -65,7 +69,7 @@ def form_for(value: Any, annotation: Any, name: str, function: str) -> Any:
     found: list[tuple[list[Difference], Any]] = []
     for write in (_usual_form, _input_form, _tagged.write)[: 1 if annotation is Any else 3]:
         try:
-            data = encode_arguments({name: write(value, annotation)})
+            data = _encode_without_secrets({name: write(value, annotation)})
             got = _received(data, annotation, name)
         except _UNWRITABLE:
             continue
@@ -74,7 +78,7 @@ def form_for(value: Any, annotation: Any, name: str, function: str) -> Any:
         if not changes:
             break
     if not found:
-        return json.loads(encode_arguments({name: value}))[name]
+        return json.loads(_encode_without_secrets({name: value}))[name]
     changes, form = min(found, key=lambda each: [change.severity for change in each[0]])
     if changes and _MASKED in _json.encode(form):
         _refuse_secrets(value, name)
@@ -86,6 +90,25 @@ def check_arrival(value: Any, form: Any, annotation: Any, name: str, function: s
     """Raises ValueError unless a form that was chosen without the annotation restores the value."""
     got = _received(_json.encode({name: form}), annotation, name)
     _report(_changes(value, got, name), function)
+
+
+def _warn_if_changed(model: Any) -> None:
+    kind = type(model)
+    try:
+        changes = _changes(model, _json.decode(_json.plain(model), kind), kind.__name__)
+        problem = changes[0].text if changes and changes[0].severity is Severity.LOST else ""
+    except ValueError:
+        problem = f"{kind.__name__} would not validate"
+    if problem:
+        _warn_once(f"{problem} in a @worker.job function; use that function's trigger or payload")
+
+
+def _encode_without_secrets(arguments: Mapping[str, Any]) -> bytes:
+    payload = _json.encode(dict(arguments))
+    if _MASKED in payload:
+        for name, value in arguments.items():
+            _refuse_secrets(value, name)
+    return payload
 
 
 def _usual_form(value: Any, annotation: Any) -> Any:

@@ -91,8 +91,10 @@ def _change_of_type(sent: Any, got: Any) -> Severity:
         return Severity.CONVERTED
     if field_names(sent) is None and _is_same(sent, got):
         return Severity.CONVERTED
-    if isinstance(sent, int) and isinstance(got, float):  # rounded
+    if got is None or (isinstance(sent, int) and isinstance(got, float)):  # dropped or rounded
         return Severity.LOST
+    if type(sent) in _JSON_TYPES and type(got) is not str:
+        return Severity.CONVERTED
     if type(got) in _JSON_TYPES:
         return Severity.DEGRADED
     if isinstance(sent, (*_JSON_TYPES, tuple)):
@@ -150,6 +152,8 @@ def _in_fields(sent: Any, got: Any, path: str, names: list[str]) -> Iterator[Dif
     for name in names:
         item, other = getattr(sent, name, _MISSING), getattr(got, name, _MISSING)
         found = list(differences(item, other, f"{path}.{name}", built=True))
+        if model and name in sent.model_fields_set and name not in got.model_fields_set:
+            found.append(Difference(Severity.LOST, f"{path}.{name} would not arrive"))
         if found and model and type(sent).model_fields[name].exclude and not is_secret(item):
             yield Difference(Severity.LOST, f"{path}.{name} is excluded, so it would not arrive")
         elif getattr(getattr(sent, "__dataclass_fields__", {}).get(name), "compare", True):
