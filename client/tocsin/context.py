@@ -184,8 +184,8 @@ class Context:
     def secret(self, name: str) -> str:
         """Reads a secret of the job's namespace from the worker's `secrets_dir`.
 
-        From then on, the value is replaced with `***` in run logs, errors and the process's
-        `logging` records. Results and checkpoints are not masked.
+        From then on, the value is replaced with `***` in run logs, errors, what handlers print,
+        and the process's `logging` records. Results and checkpoints are not masked.
 
         Raises:
             AttemptFailed: With the kind `secret-missing` or `secret-invalid`. The run is retried.
@@ -308,7 +308,7 @@ class Control:
 
     @property
     def captures_logging(self) -> bool:
-        """Whether the attempt's `logging` records belong in its log."""
+        """Whether the attempt's `logging` records and printed text belong in its log."""
         return False
 
     def remaining(self) -> float:
@@ -335,6 +335,10 @@ class Control:
 
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         """Adds to the attempt's log. Output that is `in_report` is uploaded only if necessary."""
+
+    def print(self, write: Callable[[str], object], text: str) -> None:
+        """Takes text that the handler printed. `write` sends text to the stream that it chose."""
+        write(text)
 
     def field(self, name: str) -> object:
         """Computes a context field on its first use; see `lazy_context`."""

@@ -114,7 +114,7 @@ async def test_each_handler_gets_its_own_records_and_traceback(site, caplog):
     assert len(site.logs_on("n1")) == 3
     code, output, notes = await site.shell(f"tocsin logs {runs['private']}")
     assert (code, output) == (0, b"")
-    assert "`print` is captured only with" in str(notes)
+    assert "capture_logging=False" in str(notes)
     for name in ("waits", "fails", "process"):
         first, *rest = (await site.read(runs[name])).decode().splitlines()
         assert first.endswith(f" INFO app: from default/{name}")

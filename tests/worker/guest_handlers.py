@@ -5,7 +5,9 @@ import contextvars
 import json
 import logging
 import os
+import sys
 import threading
+import time
 from pathlib import Path
 
 calls = contextvars.ContextVar("calls")
@@ -49,6 +51,30 @@ def leaks(ctx, name="key"):
     if ctx.job.endswith("process"):
         print("printed", value)
     raise KeyError(value)
+
+
+def _have_all_printed(ctx):
+    """Prints once, and returns whether three attempts have done so."""
+    folder = Path(os.environ["MEETING"])
+    own = folder / ctx.run.rpartition("/")[2]
+    if not own.exists():
+        print(f"<{ctx.run} first>")
+        print(f"<{ctx.run} error>", file=sys.stderr)
+        own.touch()
+    return len(list(folder.glob("run-*"))) == 3
+
+
+def prints(ctx):
+    while not _have_all_printed(ctx):
+        ctx.check()
+        time.sleep(0.01)
+    print(f"<{ctx.run} last>")
+
+
+async def prints_async(ctx):
+    while not _have_all_printed(ctx):
+        await asyncio.sleep(0.01)
+    await asyncio.to_thread(print, f"<{ctx.run} last>")
 
 
 def add(worker, how, function):

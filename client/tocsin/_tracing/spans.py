@@ -8,7 +8,6 @@ import contextlib
 import logging
 import os
 import sys
-import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,8 +15,6 @@ from tocsin._tracing import propagation
 from tocsin._tracing.propagation import API_MODULE
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
-
-FLUSH_TIMEOUT_S = 2.0
 
 log = logging.getLogger("tocsin.worker")
 
@@ -69,19 +66,8 @@ def continued(context: Context) -> Iterator[None]:
     from opentelemetry import trace
 
     parent = _remote(context.span_traceparent or context.trigger_traceparent, context.tracestate)
-    try:
-        with trace.use_span(trace.get_current_span(parent)):
-            yield
-    finally:
-        _flush(trace.get_tracer_provider())
-
-
-def _flush(provider: Any) -> None:
-    """Exports now, as the process skips exit hooks, but does not wait out a dead collector."""
-    if hasattr(provider, "force_flush"):
-        thread = threading.Thread(target=provider.force_flush, daemon=True)
-        thread.start()
-        thread.join(FLUSH_TIMEOUT_S)
+    with trace.use_span(trace.get_current_span(parent)):
+        yield
 
 
 def _remote(traceparent: str, tracestate: str) -> Any:

@@ -93,8 +93,8 @@ def _print(chunks: Iterable[LogChunk]) -> None:
             _output.note(f"no log is available for this attempt{instead}")
             if not chunk.data:
                 _output.note(
-                    "a Python handler's log holds its `logging` records at the enabled levels; "
-                    '`print` is captured only with executor="process"'
+                    "a Python handler's log holds what it prints and its `logging` records at the "
+                    "enabled levels, unless its worker has capture_logging=False"
                 )
         if sys.stdout.isatty():
             text = renderer.feed(decoder.decode(bytes(chunk)))

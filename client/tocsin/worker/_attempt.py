@@ -26,7 +26,7 @@ from tocsin.context import Context, Control, enter, lazy_context
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
-from tocsin.worker import _logging, _output, _process
+from tocsin.worker import _logging, _output, _printing, _process
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import LoopQueue
 from tocsin.worker._hooks import Hooks
@@ -198,7 +198,7 @@ class Attempt(Control):
 
     __slots__ = (
         *("__weakref__", "_clock", "_handler", "_services", "_index", "_lease", "_payload"),
-        *("_details", "_assignment", "_timeout_time", "name"),
+        *("_details", "_assignment", "_maskers", "_timeout_time", "name"),
     )
 
     def __init__(
@@ -209,6 +209,7 @@ class Attempt(Control):
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
+        self._maskers: _printing.Maskers | None = None
         lease, self._assignment, self._payload, self._index = assigned
         self._lease = lease
         self.name = lease.key[0]
@@ -263,6 +264,11 @@ class Attempt(Control):
         if self.uploader is not None:
             self.uploader.write(self._lease, data, in_report=in_report)
 
+    def print(self, write: _printing.Write, text: str) -> None:
+        if self._maskers is None and revealed.masker is not None:
+            self._maskers = {}
+        _printing.emit(self, write, text, self._maskers)
+
     def field(self, name: str) -> object:
         if name in FIELDS:
             return self._assignment.field(name, self._index)
@@ -306,6 +312,8 @@ class Attempt(Control):
                 report = self._traced(self._on_thread, handler)
             else:
                 report, retire = self._between_hooks(self._services.hooks, handler)
+            if self._maskers is not None:
+                _printing.finish(self, self._maskers)
         except BaseException as error:
             report = self.from_error(error)
             retire = not handler.in_process
@@ -410,6 +418,8 @@ class Attempt(Control):
         self.on_stop(cancel)
 
     def done(self, value: Any, error: BaseException | None) -> None:
+        if self._maskers is not None:
+            _printing.finish(self, self._maskers)
         if error is None and value is None:  # fast path: most handlers return None
             self._services.ended.append((self._lease, b""))
             return
@@ -476,6 +486,8 @@ class Attempt(Control):
         attempt timeout.
         """
         try:
+            if self._maskers is not None:
+                _printing.finish(self, self._maskers)
             return self._with_details(self._from_error(error))
         except BaseException:
             with contextlib.suppress(Exception):

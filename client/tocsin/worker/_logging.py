@@ -5,12 +5,15 @@ The worker adds no log handler: the next `dictConfig` would remove it, it would 
 instead, which every record passes once, after its logger's level and filters. There a record is
 masked, copied to its attempt's log, and printed if the application has no handler for it.
 
-The wrapper stays installed, because another library may have wrapped it in turn.
+Other libraries, such as Sentry, wrap the same method. The wrapper therefore calls the function that
+it replaced for every record that would exist without the worker, changes a record only to mask it,
+and stays installed.
 """
 
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import logging
 import sys
@@ -19,7 +22,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from tocsin.worker import _helper_threads
+from tocsin.worker import _helper_threads, _printing
 from tocsin.worker._output import LOG_FORMAT
 from tocsin.worker._secrets import revealed
 from tocsin.worker._text import encodable
@@ -40,6 +43,8 @@ class _Level(int):
 
 # As the root's level, it enables INFO records for run logs, but not for the application's handlers.
 _RUN_LOGS_ONLY = _Level(logging.INFO)
+# As the root's level, it enables INFO records for the console and for handlers added later.
+_BY_DEFAULT = _Level(logging.INFO)
 
 
 @dataclass
@@ -59,6 +64,7 @@ class _State:
 
 _state = _State()
 _lock = threading.Lock()
+_local = threading.local()  # `printed` is the record that the console has just printed
 
 
 def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
@@ -69,7 +75,7 @@ def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
     _state.console = logging.StreamHandler()
     _state.console.setFormatter(logging.Formatter(line_format))
     if logging.root.level == logging.WARNING or logging.root.level is _RUN_LOGS_ONLY:
-        logging.root.setLevel(logging.INFO)
+        logging.root.setLevel(_BY_DEFAULT)
 
 
 def forward(to_parent: Callable[[str], object]) -> None:
@@ -83,6 +89,7 @@ def serving(*, capture: bool) -> Iterator[None]:
     install()
     root = logging.root
     with _lock:
+        _printing.install()
         _state.capturing += capture
         if capture:
             _helper_threads.install()
@@ -114,15 +121,26 @@ def _install() -> None:
         if logger.name.partition(".")[0] != "tocsin":
             with contextlib.suppress(Exception):  # log handlers report a malformed record
                 _capture(logger, record)
-        if logger.getEffectiveLevel() is _RUN_LOGS_ONLY and record.levelno < logging.WARNING:
+        _printing.uncaptured(deliver, logger, record)
+
+    def deliver(logger: logging.Logger, record: logging.LogRecord) -> None:
+        level = logger.getEffectiveLevel() if record.levelno < logging.WARNING else None
+        if level is _RUN_LOGS_ONLY:
             return
         if (console := _state.console) is not None:
             if _is_unhandled(logger):
-                console.handle(record)
-                return
+                console.handle(copy.copy(record))  # formatting adds attributes
+                if level is _BY_DEFAULT:
+                    return
+                _local.printed = record
             _keep_format(console)
-        original(logger, record)
+        try:
+            original(logger, record)
+        finally:
+            _local.printed = None
 
+    if logging.lastResort is not None:
+        logging.lastResort.addFilter(lambda record: record is not getattr(_local, "printed", None))
     logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign, assignment]
     for logger in _OWN_LOGGERS:
         _keep_enabled(logger)
@@ -152,12 +170,8 @@ def _capture(logger: logging.Logger, record: logging.LogRecord) -> None:
 
 
 def _line(record: logging.LogRecord) -> str:
-    """Formats a record, without leaving this format's traceback cached for other handlers."""
-    cached = record.exc_text
-    try:
-        return f"{_FORMATTER.format(record)}\n"
-    finally:
-        record.exc_text = cached
+    """Formats a copy of the record, because formatting adds attributes that others would see."""
+    return f"{_FORMATTER.format(copy.copy(record))}\n"
 
 
 def _chain(logger: logging.Logger) -> list[logging.Logger]:
@@ -208,7 +222,8 @@ def _mask(record: logging.LogRecord) -> None:
     for name in (fields.keys() - _STANDARD_FIELDS) | {"args", "exc_text", "stack_info"}:
         fields[name] = _masked(fields.get(name))
     if isinstance(record.msg, dict):
-        record.msg = _masked(record.msg)
+        # Formatters such as structlog's need it to stay a dict.
+        record.msg = {key: _masked_object(item) for key, item in record.msg.items()}
     with contextlib.suppress(Exception):  # log handlers report a malformed record
         message = record.getMessage()
         if (masked := _masked(message)) is not message:
@@ -217,6 +232,16 @@ def _mask(record: logging.LogRecord) -> None:
         trace = _FORMATTER.formatException(record.exc_info) if record.exc_info else ""
         if (masked := _masked(trace)) is not trace:
             record.exc_info, record.exc_text = None, record.exc_text or masked
+
+
+def _masked_object(value: Any) -> Any:
+    """Like `_masked`, but any other object that shows a secret is replaced by its masked `repr`."""
+    value = _masked(value)
+    with contextlib.suppress(Exception):
+        shown = repr(value)
+        if (masked := _masked(shown)) is not shown:
+            return masked
+    return value
 
 
 def _masked(value: Any, depth: int = 4) -> Any:

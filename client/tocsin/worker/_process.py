@@ -37,7 +37,7 @@ from tocsin._tracing import spans
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails
-from tocsin.worker import _logging
+from tocsin.worker import _logging, _telemetry
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._output import LOG_FORMAT, Output
@@ -260,7 +260,7 @@ def _call(work: Work, pipe: Connection) -> None:
                 interrupt.close()
 
     try:
-        with context.entered(), spans.continued(context):
+        with _telemetry.flushed(), context.entered(), spans.continued(context):
             result = work.hooks.around(context, call, lambda: None)
         control.send(("result", result))
     except ControlFlow as cause:

@@ -4,30 +4,35 @@ from __future__ import annotations
 
 import contextvars
 import decimal
+import sys
 from collections.abc import Callable
+from typing import Any
 
 
 def snapshot() -> Callable[[], contextvars.Context]:
     """Returns a function that makes copies of the caller's context variables as they are now.
 
-    Code changes the `decimal` context in place, so each copy gets its own. A default one is left
-    out, because `decimal` creates it on demand.
+    Code changes the `decimal` context and Sentry's scopes in place, so each copy gets its own. A
+    default `decimal` context is left out, because `decimal` creates it on demand.
     """
     base = contextvars.Context()
-    decimals: dict[contextvars.ContextVar[decimal.Context], decimal.Context] = {}
+    makers: dict[contextvars.ContextVar[Any], Callable[[], object]] = {}
+    sentry_scope = getattr(sys.modules.get("sentry_sdk"), "Scope", ())
     for variable, value in contextvars.copy_context().items():
-        if not isinstance(value, decimal.Context):
+        if isinstance(value, decimal.Context):
+            settings = value.copy()
+            settings.clear_flags()
+            if variable.name != "current_context" or repr(settings) != repr(decimal.Context()):
+                makers[variable] = settings.copy
+        elif isinstance(value, sentry_scope) and hasattr(value, "fork"):
+            makers[variable] = value.fork
+        else:
             base.run(variable.set, value)
-            continue
-        settings = value.copy()
-        settings.clear_flags()
-        if variable.name != "current_context" or repr(settings) != repr(decimal.Context()):
-            decimals[variable] = settings
 
-    def copy_with_decimals() -> contextvars.Context:
+    def copy_with_own_values() -> contextvars.Context:
         context = base.copy()
-        for variable, settings in decimals.items():
-            context.run(variable.set, settings.copy())
+        for variable, make in makers.items():
+            context.run(variable.set, make())
         return context
 
-    return copy_with_decimals if decimals else base.copy
+    return copy_with_own_values if makers else base.copy
