@@ -136,8 +136,9 @@ async def test_a_worker_of_the_release_waits_through_a_paused_restore(cluster, r
         assert "worker" not in scratch.dead(), scratch.tail("worker")
         return text in scratch.tail("worker", 100)
 
-    # It warns after 10 s without a session, and would exit after two final errors.
-    await cluster.until("the worker waits", lambda: logs("no leader for"))
+    # That of 0.2.0 warns after 10 s without a session, and would exit after two final errors.
+    warning = "waiting: token" if release.schema >= 6 else "no leader for"
+    await cluster.until("the worker waits", lambda: logs(warning))
     output(cluster, "token", "reactivate", "--suspended", "--yes")
     await cluster.until("the worker connects", lambda: logs("connected to"))
     assert "billing" in output(cluster, "cluster", "resume", "--yes", "-o", "name").split()
