@@ -2,6 +2,7 @@
 
 import enum
 import json
+import sys
 import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
@@ -228,6 +229,16 @@ def test_a_value_that_would_change_is_refused(kind, value, message):
     with pytest.raises((TypeError, ValueError), match=message) as raised:
         job.payload(value)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_a_recursive_alias_is_treated_as_its_value():
+    names = {}
+    exec("type Tree[T] = T | list[Tree[T]] | dict[str, Tree[T]]", names)  # noqa: S102
+    tree = [DAY, {"a": [DAY]}]
+    assert deliver(names["Tree"][date], tree) == tree
+    with pytest.raises(ValueError, match="argument 'item'"):
+        deliver(names["Tree"][date], [[1]])
 
 
 def test_an_alias_declares_a_parameter_like_its_value():

@@ -17,7 +17,7 @@ def without_aliases(annotation: Any, within: tuple[Any, ...] = ()) -> Any:
     """Replaces each `type` alias with its value. A recursive one is expanded once."""
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     alias = origin or annotation
-    if type(alias).__name__ == "TypeAliasType":  # from `typing` or `typing_extensions`
+    if _is_alias(alias):
         if alias in within:
             return annotation
         value = alias.__value__
@@ -32,6 +32,16 @@ def without_aliases(annotation: Any, within: tuple[Any, ...] = ()) -> Any:
         return annotation
     generic: Any = typing.Union if is_union(annotation) else origin
     return generic[resolved]
+
+
+def has_alias(annotation: Any) -> bool:
+    if _is_alias(getattr(annotation, "__origin__", annotation)):
+        return True
+    return any(map(has_alias, getattr(annotation, "__args__", ())))
+
+
+def _is_alias(annotation: Any) -> bool:
+    return type(annotation).__name__ == "TypeAliasType"  # from `typing` or `typing_extensions`
 
 
 def needs_pydantic(annotation: Any) -> bool:

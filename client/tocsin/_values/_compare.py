@@ -112,8 +112,9 @@ def _is_same(sent: Any, got: Any) -> bool:
         )
     if isinstance(sent, Decimal) and isinstance(got, Decimal) and sent.is_nan():
         return got.is_nan()
-    has_no_equality = type(sent).__eq__ is object.__eq__ and not isinstance(sent, enum.Enum)
-    return (has_no_equality and type(sent) is type(got)) or are_equal(sent, got)
+    kind: Any = type(sent)
+    has_no_equality = kind.__eq__ is object.__eq__ and not isinstance(sent, enum.Enum)
+    return (has_no_equality and kind is type(got)) or are_equal(sent, got)
 
 
 def _in_mapping(

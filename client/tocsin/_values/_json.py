@@ -11,7 +11,13 @@ from collections.abc import Callable
 from pathlib import PurePath
 from typing import Any
 
-from tocsin._values._annotations import is_union, needs_pydantic, pydantic_adapter, without_aliases
+from tocsin._values._annotations import (
+    has_alias,
+    is_union,
+    needs_pydantic,
+    pydantic_adapter,
+    without_aliases,
+)
 from tocsin._values._models import SECRET_ADVICE, is_secret
 
 
@@ -33,10 +39,14 @@ def encode(value: object) -> bytes:
 
 def decode(value: object, annotation: Any) -> Any:
     """Converts a parsed JSON value to the annotated type. Raises ValueError if it does not fit."""
+    if type(value) is annotation:
+        return value
     import msgspec  # noqa: PLC0415
 
     if needs_pydantic(annotation):
         return pydantic_adapter(annotation).validate_json(json.dumps(value))
+    if has_alias(annotation):  # msgspec overflows the stack on a recursive one
+        return _decode_parts(value, annotation, TypeError("it is a recursive alias"))
     try:
         return msgspec.convert(value, annotation, str_keys=True, dec_hook=_decode_other)
     except msgspec.ValidationError as error:

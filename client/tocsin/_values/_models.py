@@ -34,8 +34,9 @@ def is_left_to_default(model: Any, name: str) -> bool:
     value = getattr(model, name, None)
     if field.default_factory is None:
         return value is field.default or are_equal(value, field.default)
-    if field.default_factory is type(value) and is_model(type(value)):
-        return all(is_left_to_default(value, each) for each in type(value).model_fields)
+    kind: Any = type(value)
+    if field.default_factory is kind and is_model(kind):
+        return all(is_left_to_default(value, each) for each in kind.model_fields)
     # Any other factory, such as `date.today`, may return another value on the worker.
     if not isinstance(value, list | dict | set | frozenset | tuple) or value:
         return False

@@ -53,8 +53,8 @@ def _write(value: Any, annotation: Any) -> Any:
         return _write(value, parts[0])
     if is_union(annotation):
         return _write_member(value, parts)
-    if origin in _ARRAYS and parts and isinstance(value, tuple(_ARRAYS)):
-        if isinstance(value, str | bytes):
+    if origin in _ARRAYS and parts:
+        if not isinstance(value, list | tuple | set | frozenset | collections.deque):
             raise TypeError("expected an array")
         items = list(map(_write, value, _item_types(origin, parts, len(value))))
         return sorted(items, key=repr) if isinstance(value, set | frozenset) else items
@@ -116,7 +116,7 @@ def _read(form: Any, annotation: Any) -> Any:
     if is_model(annotation):
         is_root = annotation.__pydantic_root_model__
         return annotation.model_validate(values["root"] if is_root else values)
-    if missing := getattr(annotation, "__required_keys__", set()) - values.keys():
+    if missing := set(getattr(annotation, "__required_keys__", ())) - values.keys():
         raise ValueError(f"missing {', '.join(sorted(missing))}")
     return annotation(**values)
 
