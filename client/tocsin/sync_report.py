@@ -18,8 +18,11 @@ class SyncReport:
         deleted: Jobs that are no longer declared.
         paused: Jobs that are no longer declared, each with its number of unfinished runs. A later
             sync deletes them.
+        kept: Jobs that are no longer declared, but that a person paused. No sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
-        warnings: Options that probably do not have the intended effect, and stranded runs.
+        warnings: Options that probably do not have the intended effect, and waiting runs that
+            the new code cannot take.
+        renames: For each likely rename, a line with the options that keep the old job.
         moved: The number of waiting runs that `move_runs` moved, by job.
     """
 
@@ -34,6 +37,8 @@ class SyncReport:
     diff: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     moved: Mapping[str, int] = field(default_factory=dict)
+    kept: tuple[str, ...] = ()
+    renames: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         lines = [*self.diff]
@@ -42,10 +47,12 @@ class SyncReport:
         lines += [
             f"! {name}: removed, but paused until a later sync; unfinished runs: {count}"
             for name, count in self.paused.items()
+            if name not in self.kept
         ]
         lines += [f"~ {name}: waiting runs moved: {count}" for name, count in self.moved.items()]
+        lines += [f"note: {rename}" for rename in self.renames]
         lines += [f"warning: {warning}" for warning in self.warnings]
-        kinds = ("created", "updated", "resumed", "deleted", "paused", "unchanged")
+        kinds = ("created", "updated", "resumed", "deleted", "paused", "kept", "unchanged")
         counts = [f"{len(names)} {kind}" for kind in kinds if (names := getattr(self, kind))]
         title = f"{self.app} (dry run)" if self.dry_run else self.app
         return "\n".join([*lines, f"{title}: {', '.join(counts) or 'no jobs'}"])

@@ -161,3 +161,31 @@ def test_the_sync_reports_a_transaction_above_the_job(run):
         asyncio.run(main())
     """)
     assert printed.startswith("__main__.transfer: runs do not pass through the decorator above")
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("{}", "default/report UTC True"),
+        ('{"tz": "UTC"}', "default/report UTC False"),
+        ('{"tz": TIME_ZONE, "namespace": "shop"}', "shop/report Europe/Berlin False"),
+    ],
+)
+def test_a_cron_schedule_that_ignores_djangos_zone_is_reported(run, tmp_path, settings, expected):
+    with (tmp_path / "settings.py").open("a") as file:
+        file.write(f'TIME_ZONE = "Europe/Berlin"\nTOCSIN |= {settings}\n')
+    printed = run("""
+        from shop.jobs import worker
+
+        @worker.job(cron="0 7 * * *")
+        def report(): ...
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                warnings = (await worker.sync_async(cluster.client)).warnings
+                (schedule,) = (await cluster.client.get_job(report.name)).schedules
+                print(report.name, schedule.time_zone, any("Berlin" in each for each in warnings))
+
+        asyncio.run(main())
+    """)
+    assert printed.strip() == expected

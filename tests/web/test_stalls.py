@@ -168,3 +168,17 @@ async def test_doctor_finds_a_closed_web_port_an_extra_root_admin_and_a_missing_
                 ("warning", "admins", "cluster"),
                 ("warning", "stalls", "red"),
             )
+
+
+async def test_the_editor_warns_that_a_deploy_replaces_the_edit(web):
+    job = Job(name="red/digest", handler="h", queue="red", labels={"tocsin.app": "shop"})
+    await web.client.create_job(job)
+    assert "shop; its next deploy replaces this edit" in await page(web, "/jobs/red/digest/edit")
+
+
+async def test_a_delayed_run_offers_to_start_now(web):
+    await web.client.create_job(Job(name="red/digest", handler="h", queue="red"))
+    run = await web.client.trigger("red/digest", delay="1h")
+    assert "RunService/RescheduleRun" in await page(web, f"/runs/{run.name}")
+    await web.client.reschedule_run(run.name, delay=0)
+    assert "RunService/RescheduleRun" not in await page(web, f"/runs/{run.name}")

@@ -33,7 +33,7 @@ from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
 
 
-def build_job(name: str, options: Mapping[str, Any]) -> Job:
+def build_job(name: str, options: Mapping[str, Any], default_zone: str | None = None) -> Job:
     """Builds a job from a value for each of FIELDS.
 
     Raises:
@@ -44,7 +44,7 @@ def build_job(name: str, options: Mapping[str, Any]) -> Job:
         name=name,
         handler=handler,
         payload=payload,
-        schedules=tuple(schedules_of(options)),
+        schedules=tuple(schedules_of(options, default_zone)),
         **attributes_of(ATTRIBUTE_FIELDS, options),
     )
     check_params(job)
@@ -69,13 +69,13 @@ def _check_required(fields: Sequence[Field], options: Mapping[str, Any]) -> None
             raise SpecError(f"{field.flag} needs --{field.requires.replace('_', '-')}")
 
 
-def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
+def schedules_of(options: Mapping[str, Any], default_zone: str | None = None) -> list[Schedule]:
     """Builds schedules from SCHEDULE_FIELDS: cron first, then intervals, then instants.
 
     Raises:
         SpecError: options that contradict each other or that would be ignored.
     """
-    zone: str | None = options["tz"]
+    zone: str | None = options["tz"] or default_zone
     local = options["every_local"]
     zoned = options["cron"] or local
     _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned})
@@ -87,7 +87,7 @@ def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
         raise SpecError("--start and --end need a --cron or an --every")
     times = [time for time in (*options["at"], options["start"], options["end"]) if time]
     naive = any(isinstance(time, RelativeTime) or time.tzinfo is None for time in times)
-    if zone and not zoned and not naive:
+    if options["tz"] and not zoned and not naive:
         raise SpecError("--tz needs a --cron, or a time without an offset")
     rules: dict[str, Any] = {
         "time_zone": zone or "UTC",

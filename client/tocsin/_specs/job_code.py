@@ -16,15 +16,14 @@ from tocsin._signature import Parameters
 from tocsin._specs import job_params
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
+from tocsin._specs.job_owners import APP_LABEL
 from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration, shown_duration
 from tocsin._specs.values import AFTER, NEED
 from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After, Need
+from tocsin.types import After, Job, Need
 from tocsin.worker._declared import is_declared
-
-APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
 
 # The function is the work, and it takes JSON.
 _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
@@ -55,9 +54,16 @@ class Declaration:
     document: Document
     parameters: Parameters
     warnings: tuple[str, ...]
+    assumes_utc: bool  # it has a cron schedule in UTC, and no `tz` option says so
 
 
-def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
+def read(
+    parameters: Parameters,
+    options: Mapping[str, Any],
+    *,
+    namespace: str | None = None,
+    tz: str | None = None,
+) -> Declaration:
     """Builds a function's job. Raises ValueError with every invalid option."""
     function = parameters.function
     where = f"{function.__module__}.{function.__qualname__}"
@@ -82,18 +88,34 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
     payload = _payload(keys.pop("args", {}), parameters, faults)
     params = _params(keys.pop("params", ()), parameters, faults)
     parsed = Parsed(_node(keys, line), faults, [])
-    job = job_from(parsed)
+    job = job_from(parsed, default_zone=tz)
     if job is not None and APP_LABEL in job.labels:
         faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
     if job is None or faults:
         raise ValueError(f"{where}: {'; '.join(map(str, faults))}")
     job = replace(job, payload=payload, schedules=(*job.schedules, *objects), params=params)
+    if namespace:
+        job = _in_namespace(job, namespace)
     try:
         check_params(job)
     except ValueError as error:
         raise ValueError(f"{where}: {error}") from None
     warnings = tuple(f"{where}: {warning}" for warning in parsed.warnings)
-    return Declaration(Document(where, job, parsed.node), parameters, warnings)
+    in_utc = any(isinstance(each, Cron) and each.time_zone == "UTC" for each in job.schedules)
+    written = [keys, *(each for each in keys.get("schedules", ()) if isinstance(each, Mapping))]
+    assumes_utc = in_utc and not any(matching_key("tz", each) for each in written)
+    return Declaration(Document(where, job, parsed.node), parameters, warnings, assumes_utc)
+
+
+def _in_namespace(job: Job, namespace: str) -> Job:
+    def full(name: str) -> str:
+        return name if "/" in name else f"{namespace}/{name}"
+
+    after = [
+        replace(each, job=full(each.job)) if isinstance(each, After) else full(each)
+        for each in job.after
+    ]
+    return replace(job, name=full(job.name), after=tuple(after))
 
 
 def duration(key: str, value: object) -> timedelta:

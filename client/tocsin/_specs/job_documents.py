@@ -298,7 +298,9 @@ def _located(faults: Sequence[Fault], node: Node, where: str) -> Iterator[Fault]
         yield replace(fault, path=f"{where}, {fault.path}" if fault.path else where)
 
 
-def job_from(parsed: Parsed, folder: str = "", default_cwd: str = "") -> Job | None:
+def job_from(
+    parsed: Parsed, folder: str = "", default_cwd: str = "", default_zone: str | None = None
+) -> Job | None:
     """Builds the job, or adds to `parsed.faults`."""
     node, faults = parsed.node, parsed.faults
     tree = node.tree()
@@ -326,21 +328,21 @@ def job_from(parsed: Parsed, folder: str = "", default_cwd: str = "") -> Job | N
     # Nothing expands ~ or $HOME, so they stay errors.
     if folder and options["command"] and cwd and not cwd.startswith(("/", "~", "$")):
         options["cwd"] = os.path.normpath(os.path.join(folder, cwd))
-    each = _schedules(schedules, reader)
+    each = _schedules(schedules, reader, default_zone)
     if is_json:
         _add_work(values, options, reader)
     if faults:
         return None
     assert isinstance(name, str), "it was found to be text"
     try:
-        made = build_job(name, options)
+        made = build_job(name, options, default_zone)
         return replace(made, schedules=(*made.schedules, *each))
     except (ValueError, TypeError) as error:
         faults.append(Fault("", _with_keys(error)))
         return None
 
 
-def _schedules(value: Any, reader: _Reader) -> list[Any]:
+def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[Any]:
     """Parses `schedules`. Each item has one of cron, every or at, and its own time zone."""
     if value is None:
         return []
@@ -359,7 +361,7 @@ def _schedules(value: Any, reader: _Reader) -> list[Any]:
             continue
         options = reader.options(keys, SCHEDULE_FIELDS, path)
         try:
-            made.extend(schedules_of(options))
+            made.extend(schedules_of(options, default_zone))
         except ValueError as error:
             reader.fault(path, _with_keys(error))
     return made

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 class Review:
     moved: dict[str, int] = field(default_factory=dict)  # run counts by job
     warnings: list[str] = field(default_factory=list)
+    stranded: set[str] = field(default_factory=set)  # the jobs that have a warning
 
 
 def is_edit(answer: Applied) -> bool:
@@ -41,6 +42,7 @@ def review_edits(
             with contextlib.suppress(ApiError):  # The edit is stored, so do not fail now.
                 job = client.get_job(job.name)
         for stall in _stranded(job):
+            review.stranded.add(job.name)
             advice = "they would be moved" if move else f"to move them, run: {stall.fix}"
             review.warnings.append(f"{job.name}: {_runs(stall)} {stall.message}; {advice}")
     return review

@@ -6,16 +6,19 @@ a job that someone else creates or changes meanwhile is refused instead of overw
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from tocsin._specs.job_apply import refusals, validate_all
-from tocsin._specs.job_code import APP_LABEL, Declaration
+from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
+from tocsin._specs.job_owners import APP_LABEL, PAUSE_NOTE, is_paused_by_a_person, kept_line
+from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_upstream import resolved
+from tocsin._specs.job_waiting import WaitingRuns
 from tocsin._transport import partial
 from tocsin.errors import (
     AlreadyExists,
@@ -32,9 +35,6 @@ from tocsin.types import Applied, Job
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Stored with the job. It distinguishes a sync's pause from a person's, so it must not change.
-PAUSE_NOTE = "removed from the application's code; a later sync deletes it"
-
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
 
 
@@ -43,6 +43,7 @@ def sync(
     app: str,
     declarations: Sequence[Declaration],
     *,
+    handlers: Collection[str],
     prune: bool,
     dry_run: bool,
     allow_empty: bool,
@@ -86,12 +87,26 @@ def sync(
     ]
     resumed = [name for name, job in owned.items() if name in declared and _is_retired(job)]
     paused = {job.name: job.active_run_count for job in obsolete if job.active_run_count}
+    kept = {job.name: job for job in obsolete if is_paused_by_a_person(job)}
     if not dry_run:
         for layer in layers(documents):
             _store(client, [document for document in layer if document.name in changed], owned)
         resumed = [name for name in resumed if _resume(client, name)]
         paused = _remove_all(client, obsolete)
     review = review_edits(client, (answer for _, answer in valid), move=move_runs, dry_run=dry_run)
+    busy = [name for name, job in owned.items() if job.active_run_count and name in declared]
+    # An unchanged job's runs are not stranded while an old worker still has their handler.
+    for name in busy if move_runs and not dry_run else ():
+        if name not in changed and (count := client.move_runs(name)):
+            review.moved[name] = review.moved.get(name, 0) + count
+    handled = declared if move_runs and dry_run else review.stranded
+    waiting = WaitingRuns(client, declarations, handlers)
+    unfit = [
+        warning
+        for name in (*busy, *paused)
+        for warning in waiting.warnings(name, check_handlers=name not in handled)
+    ]
+    remaining = {*paused, *kept}
     return SyncReport(
         app=app,
         dry_run=dry_run,
@@ -99,14 +114,18 @@ def sync(
         updated=tuple(name for name, answer in changed.items() if not answer.created),
         unchanged=tuple(sorted(declared - changed.keys() - set(resumed))),
         resumed=tuple(resumed),
-        deleted=tuple(job.name for job in obsolete if job.name not in paused),
+        deleted=tuple(job.name for job in obsolete if job.name not in remaining),
+        kept=tuple(kept),
         paused=paused,
         diff=tuple(line for change in changes for line in change.lines()),
         moved=review.moved,
+        renames=tuple(rename_hints(obsolete, [one.job for one in changed.values() if one.created])),
         warnings=(
             *(text for each in declarations for text in each.warnings),
             *ambiguous,
+            *map(kept_line, kept.values()),
             *review.warnings,
+            *unfit,
         ),
     )
 
@@ -189,7 +208,9 @@ def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
     paused, errors = {}, []
     for job in obsolete:
         try:
-            if remaining := _remove(client, job):
+            if (remaining := _remove(client, job)) and (
+                remaining.active_run_count or not is_paused_by_a_person(job)
+            ):
                 paused[job.name] = remaining.active_run_count
         except NotFound:
             pass  # Someone else deleted it.
@@ -202,14 +223,15 @@ def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
 
 def _remove(client: Client, job: Job) -> Job | None:
     """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
-    try:
-        client.delete_job(job.name, etag=job.etag)
-    except FailedPrecondition as error:
-        if error.reason != "JOB_HAS_ACTIVE_RUNS":
-            raise
-    else:
-        return None
-    # The etag matched, so `job` is current. Upstream jobs start runs even during a pause.
+    if not is_paused_by_a_person(job):
+        try:
+            client.delete_job(job.name, etag=job.etag)
+        except FailedPrecondition as error:
+            if error.reason != "JOB_HAS_ACTIVE_RUNS":
+                raise
+        else:
+            return None
+    # Upstream jobs start runs even during a pause. The etag in `job` protects other changes.
     if job.after:
         client.apply_job(replace(job, after=()))
     return client.get_job(job.name) if job.paused else client.pause_job(job.name, PAUSE_NOTE)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
@@ -186,6 +187,10 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             raise
         planned = {step.job.name for step in steps}
         gone = [name for name in stored if name not in planned]
+        if options["prune"]:
+            for job in filter(is_paused_by_a_person, list(map(client.get_job, gone))):
+                _output.note(f"warning: {kept_line(job)}")
+                gone.remove(job.name)
         refused = _refusals(plans, steps)
         done = not options["dry_run"] and not (options["strict"] and refused)
         if done:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -126,4 +127,17 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
     with settings.client() as client:
         grant(client, uses)
         if worker.app is not None or worker._declarations:
-            click.echo(worker.sync(client, allow_empty=True))
+            report = worker.sync(client, allow_empty=True)
+            # No old worker remains to finish the runs of a removed job.
+            if removed := [name for name in report.paused if name not in report.kept]:
+                for name in removed:
+                    client.delete_job(name, cancel_active_runs=True)
+                report = replace(
+                    report,
+                    deleted=(*report.deleted, *removed),
+                    paused={name: n for name, n in report.paused.items() if name in report.kept},
+                    warnings=tuple(
+                        w for w in report.warnings if w.partition(":")[0] not in removed
+                    ),
+                )
+            click.echo(report)

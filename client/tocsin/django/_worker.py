@@ -31,6 +31,9 @@ class _ProjectWorker(Worker):
             raise SyncError([str(import_failure("the project's jobs", error))]) from error
         return super().sync(client, **options)
 
+    def _expected_zone(self) -> str | None:
+        return super()._expected_zone() or settings.TIME_ZONE
+
     def _new_client(self) -> Client:
         if _is_test():
             raise ImproperlyConfigured(

@@ -49,18 +49,34 @@ class Application:
     endpoints: Endpoints
     credentials: str | Path | None
     queues: tuple[str, ...]
+    _handlers: Mapping[str, Any]
 
     if TYPE_CHECKING:
 
         def add_handler(self, name: str, function: Callable[..., Any]) -> None: ...
 
-    def __init__(self, app: str | None) -> None:
+    def __init__(
+        self,
+        app: str | None,
+        *,
+        namespace: str | None,
+        tz: str | None,
+        queue: str | None,
+        job_defaults: Mapping[str, Any] | None,
+    ) -> None:
         if app is not None and not _APP_NAME.fullmatch(app):
             raise ValueError(
                 f"{app!r} is not a valid application name: use 1 to 63 characters from "
                 "A-Za-z0-9._-, starting with a letter or digit"
             )
+        settings = {"namespace": namespace, "tz": tz, "queue": queue}
+        if any(each is not None for each in (*settings.values(), job_defaults)):
+            from tocsin._specs.job_defaults import check  # noqa: PLC0415
+
+            check(settings, {} if job_defaults is None else job_defaults, _HANDLER_OPTIONS)
         self.app = app
+        self._namespace, self._tz = namespace, tz
+        self._job_defaults = {**(job_defaults or {}), **({"queue": queue} if queue else {})}
         self._declarations: dict[str, Declaration] = {}
         self._registered: dict[str, _Registered] = {}  # by handler name
         self._modules: set[str] = set()  # names of the modules that declared jobs
@@ -128,7 +144,9 @@ class Application:
 
         All jobs are validated first. It changes only jobs that carry this application's label,
         keeps pauses, and never cancels a run. A removed job that has unfinished runs is paused,
-        and a later sync deletes it.
+        and a later sync deletes it. One that a person paused is kept. The report names
+        likely renames, and waiting runs that the new code cannot take (1,000 are checked for
+        each job).
 
         Args:
             client: Default: a client with the worker's endpoints and credentials.
@@ -166,6 +184,7 @@ class Application:
                 client,
                 self.app,
                 declarations,
+                handlers=self._handlers.keys(),
                 prune=prune,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
@@ -176,6 +195,7 @@ class Application:
             warnings=(
                 *report.warnings,
                 *self._queue_warnings(),
+                *self._zone_warnings(),
                 *_decorators.ignored(self._definitions),
             ),
         )
@@ -212,13 +232,27 @@ class Application:
                     f"Worker(queues=[...]), or start a worker with --queue {queue}"
                 )
 
+    def _expected_zone(self) -> str | None:
+        """The zone that the application's authors probably mean when they name none."""
+        return self._tz
+
+    def _zone_warnings(self) -> Iterator[str]:
+        zone = self._expected_zone()
+        for name, declaration in self._declarations.items():
+            if declaration.assumes_utc and zone not in (None, "UTC", "Etc/UTC"):
+                yield (
+                    f"the cron schedule of {name} is in UTC, but the application's time zone is "
+                    f"{zone}; set tz on the job or on the application, or give Cron(...) a zone"
+                )
+
     def _declare(
         self, function: Callable[..., Any], options: dict[str, Any]
     ) -> JobFunction[..., Any]:
-        from tocsin._specs import job_code  # noqa: PLC0415
+        from tocsin._specs import job_code, job_defaults  # noqa: PLC0415
 
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
+        options = job_defaults.merged(self._job_defaults, options)
         own = {key: options.pop(key) for key in _HANDLER_OPTIONS if key in options}
         if not isinstance(own.get("retry"), Retry | None):
             raise ValueError(
@@ -238,7 +272,9 @@ class Application:
                     "choose one with queue='...'"
                 )
             options["queue"] = self.queues[0]
-        declaration = job_code.read(Parameters(function), options)
+        declaration = job_code.read(
+            Parameters(function), options, namespace=self._namespace, tz=self._tz
+        )
         document = declaration.document
         if other := self._declarations.get(document.name):
             raise ValueError(

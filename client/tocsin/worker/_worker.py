@@ -67,6 +67,8 @@ Executor = Literal["thread", "process"]
 _Function = Callable[..., Any]
 _F = TypeVar("_F", bound=_Function)
 
+_DEFAULT_QUEUES = ("default",)
+
 
 class Worker(Application):
     """Takes runs from a cluster and calls this process's handlers.
@@ -82,7 +84,12 @@ class Worker(Application):
         endpoints, credentials: As for `Client`.
         app: The name of the application that owns the jobs declared with `job`. `sync` needs it.
             It must be unique in the cluster: 1 to 63 characters from `[A-Za-z0-9._-]`.
-        queues: The queues to take runs from.
+        namespace: The namespace of declared jobs, and of names in their `after`, that have none.
+        tz: The IANA time zone of declared jobs that set none. A `Cron` object keeps its own.
+        queue: The queue of declared jobs that set none.
+        job_defaults: Options of `job` for all declared jobs, such as `{"max_attempts": 5}`. A
+            job's own options replace them, and None drops one. Labels are combined.
+        queues: The queues to take runs from. Default: `queue`, or else `default`.
         slots: The most attempts to run at once, 1 to 10,000.
         worker_id: The name shown in lists and attempts. Default: the host name and process ID.
         labels: Labels shown with the worker. `each_host` jobs select hosts by them.
@@ -113,7 +120,7 @@ class Worker(Application):
         endpoints: Endpoints = None,
         *,
         app: str | None = None,
-        queues: Sequence[str] = ("default",),
+        queues: Sequence[str] = _DEFAULT_QUEUES,
         slots: int = 8,
         worker_id: str | None = None,
         labels: Mapping[str, str] | None = None,
@@ -123,6 +130,10 @@ class Worker(Application):
         max_memory: int | str | None = None,
         secrets_dir: str | Path | None = None,
         host: str | None = None,
+        namespace: str | None = None,
+        tz: str | None = None,
+        queue: str | None = None,
+        job_defaults: Mapping[str, Any] | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -133,19 +144,19 @@ class Worker(Application):
         self.max_memory = max_memory
         self.secrets_dir = secrets_dir
         self._hooks = Hooks()
-        super().__init__(app)
+        super().__init__(app, namespace=namespace, tz=tz, queue=queue, job_defaults=job_defaults)
         self.endpoints = endpoints
         self.credentials = credentials
         self.capture_logging = capture_logging
-        self.queues = tuple(queues)
+        self.queues = (queue,) if queue and queues is _DEFAULT_QUEUES else tuple(queues)
         self.slots = slots
         self.worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}"
         self.labels = dict(labels or {})
         self.host = host
         _check_encodable("host", host or "")
         _check_encodable("worker_id", self.worker_id)
-        for queue in self.queues:
-            _check_encodable("queues", queue)
+        for each in self.queues:
+            _check_encodable("queues", each)
         for label in self.labels.items():
             _check_encodable("labels", "=".join(label))
         self._handlers: dict[str, Handler] = {}

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from tocsin._specs.job_documents import Document, comes_after
+from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
 from tocsin.cli import _output, _plan
 from tocsin.cli._files import BadInput
 from tocsin.cli._progress import Progress
@@ -35,6 +36,8 @@ def plan(
                     f"--prune would delete {other}, but {name} runs after it; "
                     f"define {other} in the files, or remove the dependency"
                 )
+    for job in list(filter(is_paused_by_a_person, obsolete.values())):
+        _output.note(f"warning: {kept_line(obsolete.pop(job.name))}")
     for name in obsolete:
         # Another team's job must not block this team's deployment.
         with contextlib.suppress(NotFound):

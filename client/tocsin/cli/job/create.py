@@ -12,6 +12,7 @@ from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
+from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
@@ -74,6 +75,8 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
+            for warning in edit_warnings(old, stored) if old and applied.changed else ():
+                _warn(warning)
             _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
             verb = "create" if applied.created else "update" if applied.changed else ""
         else:

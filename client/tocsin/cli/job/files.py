@@ -26,6 +26,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
+from tocsin._specs.job_owners import APP_LABEL, edit_warnings
 from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
@@ -149,7 +150,7 @@ def apply(
                 edits.append(answer)
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
-        replaced = _replaced_by_imports(client, edits)
+        replaced = _replaced_by_imports(client, edits) + _owned_by_code(client, edits)
         tried_only = dry_run or not valid
         if not tried_only:
             if obsolete:
@@ -411,6 +412,17 @@ def _replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str
                         "file replaces it; to keep both, import with --prefix"
                     )
     return warnings
+
+
+def _owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
+    """A warning for each changed job that an application declares."""
+    warnings: list[str] = []
+    for answer in answers:
+        # Other jobs are not read, to save calls: a declared handler is APP.FUNCTION by default.
+        if answer.changed and (APP_LABEL in answer.job.labels or "." in answer.job.handler):
+            with suppress(NotFound):  # deleted since it was validated
+                warnings += edit_warnings(client.get_job(answer.job.name), answer.job)
+    return [f"warning: {warning}" for warning in warnings]
 
 
 def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:

@@ -43,7 +43,8 @@ def sync(
 
     All jobs are validated first: if one is refused or the import fails, nothing is changed. Jobs
     that the application no longer declares are deleted. One that has unfinished runs is paused
-    instead, and a later sync deletes it. Other jobs and existing pauses are not affected.
+    instead, and a later sync deletes it. One that a person paused is kept. Other jobs and
+    existing pauses are not affected.
 
     If the Worker is given endpoints or credentials, they apply unless an option replaces them.
 
@@ -74,11 +75,12 @@ def sync(
             "dryRun": report.dry_run,
             **{
                 key: list(getattr(report, key))
-                for key in ("created", "updated", "unchanged", "resumed", "deleted")
+                for key in ("created", "updated", "unchanged", "resumed", "deleted", "kept")
             },
             "paused": dict(report.paused),
             "moved": dict(report.moved),
             "diff": list(report.diff),
+            "renames": list(report.renames),
             "warnings": list(report.warnings),
         }
         text = json.dumps(document, indent=2) if settings.output == "json" else dumped(document)

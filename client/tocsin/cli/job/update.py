@@ -14,6 +14,7 @@ import click
 from tocsin._specs.job_builder import interval_warnings
 from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
+from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_patch import Patch
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.job_words import dumped
@@ -141,5 +142,7 @@ def _store(
             click.echo(_output.safe(line))
 
     _output.show_object(settings, lambda: as_json(applied.job), name=old.name, text=show)
+    for warning in edit_warnings(old, applied.job) if applied.changed else ():
+        _output.note(f"warning: {warning}")
     note_schedules(client, [applied.job])
     _stranded.note_stranded(client, [applied], move=move, dry_run=dry_run)

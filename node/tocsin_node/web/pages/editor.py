@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from tocsin._convert.job import from_job, to_job
 from tocsin._specs.job_documents import full_name
+from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, InvalidArgument, NotFound
@@ -30,14 +31,22 @@ async def new(view: View) -> Response:
     namespace = view.query("namespace") or next(own, "default")
     queue = next(iter(view.granted_queues.get(namespace, ())), "")
     document = {"job": f"{namespace}/", "command": "", "cron": "0 9 * * *", "tz": str(view.zone)}
-    return view.render("editor", form=form_of(document | {"queue": queue}), etag=0, dependants=[])
+    return view.render(
+        "editor", form=form_of(document | {"queue": queue}), etag=0, dependants=[], warnings=[]
+    )
 
 
 async def edit(view: View) -> Response:
     view.require("editor", view.name)
     found = await view.get(job_pb2.GetJobRequest(name=view.name))
-    form = form_of(await _document(view, found.job))
-    return view.render("editor", form=form, etag=found.job.etag, dependants=found.dependants)
+    form, job = form_of(await _document(view, found.job)), from_job(found.job)
+    return view.render(
+        "editor",
+        form=form,
+        etag=found.job.etag,
+        dependants=found.dependants,
+        warnings=edit_warnings(job, job),
+    )
 
 
 async def preview(request: Request) -> Response:
@@ -84,6 +93,7 @@ async def review(request: Request) -> Response:
         exists=stored is not None,
         conflict=str(job.etag) != etag,
         diff=diff[3:],
+        warnings=edit_warnings(from_job(stored), from_job(proposed)) if stored else [],
         stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
         body={"job": MessageToDict(job)},
     )

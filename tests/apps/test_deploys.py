@@ -1,0 +1,216 @@
+"""A deploy, checked against the runs that wait and against what people did."""
+
+import json
+from datetime import date
+
+import pytest
+
+from tests.apps.test_job_sync import HOURLY, app, client, cluster, names, tocsin  # noqa: F401
+from tocsin import Job, RunState, Worker
+from tocsin._specs import job_waiting
+from tocsin.cli import worker_run
+from tocsin.cli._options import Settings
+
+# ruff: noqa: F811
+
+
+def declaring(function, **options):
+    worker = Worker(app="shop")
+    return worker, worker.job(**options)(function)
+
+
+def delayed_call(client, count=1):
+    def remind(order_id: int): ...
+
+    worker, job = declaring(remind)
+    worker.sync(client)
+    for number in range(count):
+        run = job.using(client, delay="1h", request_id=f"order-{number}").trigger(7)
+    return run
+
+
+async def test_a_sync_names_the_runs_that_lack_an_argument_and_the_advice_saves_them(
+    cluster, client
+):
+    run = delayed_call(client)
+
+    def remind(order_id: int, channel: str):
+        return [order_id, channel]
+
+    worker, _ = declaring(remind, args={"channel": "mail"})
+    for dry_run in (True, False, False):
+        (warning,) = worker.sync(client, dry_run=dry_run).warnings
+        assert "1 waiting run (manual-order-0): missing a required argument: 'channel'" in warning
+    for command in warning.rpartition(": ")[2].replace("RUN", run.name).split(" && "):
+        assert tocsin(client, command.removeprefix("tocsin ")).exit_code == 0
+    assert worker.sync(client).warnings == ()
+    await cluster.serve(worker)
+    await cluster.advance("59m")
+    assert client.get_run(run.name).state is RunState.PENDING
+    await cluster.advance("2m")
+    assert client.get_run(run.name).result_json == [7, "mail"]
+
+
+def with_a_default(order_id: int, channel: str = "mail"): ...
+def with_another_name(order: int): ...
+def with_another_type(order_id: date): ...
+
+
+@pytest.mark.parametrize(
+    ("function", "problem"),
+    [
+        (with_a_default, None),
+        (with_another_name, "unexpected keyword argument 'order_id'"),
+        (with_another_type, "argument 'order_id'"),
+    ],
+)
+def test_a_new_signature_is_checked_although_the_job_is_unchanged(client, function, problem):
+    delayed_call(client)
+    report = declaring(function, name="remind", handler="shop.remind")[0].sync(client)
+    assert report.unchanged == ("default/remind",)
+    assert [problem in each for each in report.warnings] == ([True] if problem else [])
+    assert "--current" not in str(report)
+
+
+def test_a_sync_says_when_it_has_not_checked_every_run(client, monkeypatch):
+    monkeypatch.setattr(job_waiting, "RUNS_MAX", 6)
+    delayed_call(client, count=7)
+    worker, _ = declaring(with_another_name, name="remind", handler="shop.remind")
+    limit, runs = worker.sync(client).warnings
+    assert "only 6 of its waiting runs" in limit
+    assert "6 waiting runs (" in runs
+    assert runs.count("manual-") == job_waiting.NAMES_MAX
+
+
+async def test_a_handler_that_only_old_workers_have_is_reported(cluster, client):
+    run = delayed_call(client)
+    old = Worker()
+    old.add_handler("shop.remind", lambda ctx, order_id: None)
+    await cluster.serve(old)
+    worker, _ = declaring(with_a_default, name="remind")
+    (warning,) = worker.sync(client).warnings
+    assert "(manual-order-0): it has no handler shop.remind" in warning
+    assert 'handler="shop.remind"' in warning
+    assert worker.sync(client, move_runs=True).warnings == ()
+    assert client.get_run(run.name).handler == "shop.with_a_default"
+
+
+def test_a_rename_prints_the_options_that_keep_the_job(client):
+    def purge_carts(): ...
+    def send_digest(): ...
+    def purge_old_carts(): ...
+    def send_daily_digest(): ...
+    def unrelated(): ...
+
+    def deploy(*functions, **options):
+        worker = Worker(app="shop")
+        for function in functions:
+            worker.job(every="1h" if function is not unrelated else "2h")(function)
+        return worker.sync(client, **options)
+
+    deploy(purge_carts, send_digest)
+    client.pause_job("purge_carts", "legal hold", hold=True)
+    report = deploy(unrelated, send_daily_digest, purge_old_carts, dry_run=True)
+    assert report.kept == ("default/purge_carts",)
+    purge, send = sorted(report.renames)
+    assert f"note: {purge}" in str(report)
+    assert purge.startswith("default/purge_old_carts looks like a rename")
+    assert "does not inherit its pause" in purge
+    assert purge.endswith('name="default/purge_carts", handler="shop.purge_carts"')
+    assert send.endswith('name="default/send_digest", handler="shop.send_digest"')
+    options = {"every": "1h", "name": "default/purge_carts", "handler": "shop.purge_carts"}
+    report = declaring(purge_old_carts, **options)[0].sync(client)
+    assert report.unchanged == ("default/purge_carts",)
+    assert client.get_job("purge_carts").held
+
+
+def test_a_removed_job_whose_runs_wait_is_given_the_command_that_removes_it(client):
+    delayed_call(client)
+    (warning,) = app(other=HOURLY).sync(client).warnings
+    assert tocsin(client, warning.rpartition(": tocsin ")[2] + " --yes").exit_code == 0
+    assert names(client) == ["other"]
+
+
+def test_tocsin_dev_removes_a_job_whose_runs_wait_but_not_a_paused_one(cluster, client, capsys):
+    app(old={}, held={}).sync(client)
+    for name in "old", "held":
+        client.trigger(name)
+    client.pause_job("held", hold=True)
+    worker_run._sync_to_dev_node(app(), Settings(open_client=lambda _: cluster.sync_client()))
+    assert names(client) == ["held"]
+    assert capsys.readouterr().out.startswith("- default/old\n")
+
+
+@pytest.mark.parametrize("hold", [False, True])
+def test_a_sync_keeps_a_removed_job_that_a_person_paused(client, hold):
+    app(up={}, purge={"after": "up"}, unused={"paused": True}).sync(client)
+    client.pause_job("purge", "legal hold" * hold, hold=hold)
+    for dry_run in True, False:
+        report = app(up={}).sync(client, dry_run=dry_run)
+        assert (report.kept, report.deleted, report.paused) == (
+            ("default/purge",),
+            ("default/unused",),
+            {},
+        )
+        assert "default/purge is no longer defined, but is kept" in str(report)
+    job = client.get_job("purge")
+    assert (job.paused, job.held, job.after) == (True, hold, ())
+    client.resume_job("purge")
+    assert app(up={}).sync(client).deleted == ("default/purge",)
+
+
+async def test_an_automatic_pause_does_not_keep_a_job(cluster, client):
+    worker, _ = declaring(
+        lambda: 1 / 0, name="a", handler="a", max_attempts=1, pause_after_failures=1
+    )
+    await cluster.serve(worker)
+    worker.sync(client)
+    client.trigger("a")
+    await cluster.advance("1m")
+    assert client.get_job("a").held
+    assert app(b=HOURLY).sync(client).deleted == ("default/a",)
+
+
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        (
+            "job apply -f {} --prune --namespace default --yes",
+            "{{job: {}, command: 'true'}}\n---\n",
+        ),
+        ("crontab import {} --prune", "0 7 * * * echo {}\n"),
+    ],
+    ids=["apply", "crontab"],
+)
+def test_a_prune_keeps_a_job_that_a_person_paused(client, tmp_path, command, line):
+    def load(*words):
+        (tmp_path / "jobs").write_text("".join(map(line.format, words)).removesuffix("---\n"))
+        done = tocsin(client, command.format(tmp_path / "jobs"))
+        assert done.exit_code == 0, done.output
+        return done.stderr
+
+    load("a")
+    (first,) = names(client)
+    load("a", "b", "c")
+    paused = next(name for name in names(client) if name != first)
+    client.pause_job(paused, "legal hold")
+    assert f"{paused} is no longer defined, but is kept" in load("a")
+    assert set(names(client)) == {first, paused}
+
+
+@pytest.mark.parametrize(
+    ("edit", "effect"),
+    [
+        ("job update a --priority 9", "replaces this edit"),
+        ("job create a --handler shop.work --update", "fails if it still declares the job"),
+        ("job apply -f {}", "fails if it still declares the job"),
+    ],
+)
+def test_editing_a_job_that_code_owns_warns(client, tmp_path, edit, effect):
+    (tmp_path / "a.json").write_text(json.dumps({"job": "a", "handler": "shop.work"}))
+    edit = edit.format(tmp_path / "a.json")
+    client.create_job(Job(name="a", handler="h"))
+    assert "deploy" not in tocsin(client, edit).stderr
+    client.delete_job("a")
+    app(a={}).sync(client)
+    assert f"the application shop; its next deploy {effect}" in tocsin(client, edit).stderr
