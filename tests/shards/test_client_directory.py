@@ -131,10 +131,12 @@ async def test_a_released_client_triggers_in_all_shards_and_waits_for_a_move(
     sharding, address = (await cluster.state(1)).sharding, cluster.stubs().address
     epoch = sharding.ownership["blue"].epoch
     sharding.put(Ownership("blue", epoch, Phase.SEALED))
-    with calls_to(await cluster.leader()) as methods:
+    # A client of 0.3.0 calls the owner, where the call waits. Older ones call home, which retries.
+    called, tries = (1, 1) if release.schema >= 6 else (0, 2)
+    with calls_to(await cluster.leader(called)) as methods:
         running = asyncio.create_task(
             asyncio.to_thread(released.python, variables, "-c", PROGRAM, address)
         )
-        await until(lambda: methods.count("GetJob") > 1 or running.done())  # it has retried
+        await until(lambda: methods.count("GetJob") >= tries or running.done())
     sharding.put(Ownership("blue", epoch, Phase.ACTIVE))
     assert (await running).split() == ["20", address]
