@@ -78,6 +78,8 @@ class WebClient:
         self._pools: dict[tuple[str, bool], httpcore.ConnectionPool] = {}
         self._proxies: set[str] = set()  # URLs that do not present a node's certificate
         self._avoid_until: dict[str, float] = {}
+        self._request_count = 0  # in progress
+        self._is_closed = False
 
     def failed_recently(self, url: str) -> bool:
         return time.monotonic() < self._avoid_until.get(url, 0.0)
@@ -135,11 +137,18 @@ class WebClient:
         )
 
     def close(self) -> None:
+        """Closes the connections, once the requests in progress have ended.
+
+        `post_any` leaves slower requests running, and a pool cannot close one that is connecting.
+        """
         with self._lock:
-            while self._pools:
+            self._is_closed = True
+            while self._pools and not self._request_count:
                 self._pools.popitem()[1].close()
 
     def _post(self, url: str, request: _Request, answering: threading.Event) -> Any:
+        with self._lock:
+            self._request_count += 1
         try:
             response = self._send(url, request, answering)
             if response.status == 200:
@@ -150,6 +159,11 @@ class WebClient:
                 raise _REJECTIONS[response.status](problem, reason=reason)
         except _TRANSPORT_ERRORS as error:
             problem = str(error) or type(error).__name__
+        finally:
+            with self._lock:
+                self._request_count -= 1
+            if self._is_closed:
+                self.close()
         self._avoid_until[url] = time.monotonic() + AVOID_S
         raise Unavailable(f"{url}: {problem}")
 
