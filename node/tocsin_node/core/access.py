@@ -9,9 +9,9 @@ from tocsin_node.core.model import Record
 
 ROOT = "root"  # the principal of the tokens in `auth.admins`
 TOKEN_ID_LENGTH = 16
-SIGNED_IN_PREFIX = "oidc:"  # of the principals of single sign-on
-PLACEHOLDER = "{namespace}"  # in a binding
-GROUP = ""  # in a binding, stands for the claim in which its issuer lists groups
+SIGNED_IN_PREFIX = "oidc:"  # begins the name of each single sign-on principal
+PLACEHOLDER = "{namespace}"  # in a binding, captures a namespace from a claim for use in its roles
+GROUP = ""  # the claim name that means "the claim in which the issuer lists groups"
 
 
 def team_of(principal: str) -> str:
@@ -28,7 +28,7 @@ class Principal(Record, frozen=True):
 
 
 class Token(Record, frozen=True):
-    """A revoked token is kept, so that applying an old file cannot bring it back."""
+    """An access token. It is kept once revoked, so that an old access file cannot revive it."""
 
     sha256: str  # hexadecimal
     principal: str
@@ -36,9 +36,9 @@ class Token(Record, frozen=True):
     create_time_ms: int = 0
     parent: str = ""  # for a login session, the id of the token that opened it
     revoked: bool = False
-    suspended: bool = False  # by a restore, until it is applied again
-    # Set if a prune revoked it: the end of the time in which it can be reinstated, and the roles
-    # that its principal had, in case the prune removed the principal too.
+    suspended: bool = False  # set by a restore; cleared when the token is applied again
+    # Set if `ApplyAccess.prune` revoked the token: until when it can be reinstated, and the roles
+    # that its principal had, in case the principal was pruned too.
     reinstate_until_ms: Annotated[int, Since(6)] = 0
     pruned_roles: Annotated[tuple[str, ...], Since(6)] = ()
 
@@ -81,11 +81,11 @@ class NamespacePolicy(Record, frozen=True):
 
 
 class Binding(Record, frozen=True):
-    """Gives roles to the ID tokens of an issuer that meet all its conditions."""
+    """A single sign-on rule: an issuer's ID tokens that meet all conditions get these roles."""
 
     name: str
     issuer: str
-    conditions: tuple[tuple[str, str], ...]  # sorted claims and values; the claim GROUP is special
+    conditions: tuple[tuple[str, str], ...]  # sorted (claim, required value) pairs; see GROUP
     roles: tuple[str, ...]  # sorted
     revision: int = 0  # log index of its last change
 
@@ -129,7 +129,7 @@ class Actor(Record, frozen=True):
     principal: str
     token_id: str
     action: str
-    is_root_token: bool = False  # only the leader can check it, against its own cluster file
+    is_root_token: bool = False  # if so, only the leader can check the token (cluster file)
 
 
 class AccessEvent(Record, frozen=True):

@@ -47,7 +47,7 @@ class Commands(Group, frozen=True, tag=0):
 
 
 class Fires(Group, frozen=True, tag=1):
-    """Fires of several jobs with the same decisions and the same plan."""
+    """`Fire` commands for several jobs that have the same decisions and the same plan."""
 
     mark_time_ms: int
     decisions: tuple[Decision, ...]
@@ -66,7 +66,7 @@ class Fires(Group, frozen=True, tag=1):
 
 
 class MixedFires(Fires, frozen=True, tag=80):
-    """Fires of jobs whose marks differ, as they do until each job's first occurrence."""
+    """A `Fires` whose jobs have different marks, as they do before their first occurrence."""
 
     schema: ClassVar[int] = 5
 
@@ -89,7 +89,7 @@ class Successes(Group, frozen=True, tag=3):
 
     runs: list[str]
     tokens: list[int]
-    results: list[bytes]  # one each, or none at all
+    results: list[bytes]  # one per run, or empty if no run has a result
 
     def commands(self) -> list[Complete]:
         rows = zip(self.runs, self.tokens, self.results or [b""] * len(self.runs), strict=True)
@@ -105,7 +105,8 @@ _decoder: msgspec.msgpack.Decoder[list[AnyGroup]] = msgspec.msgpack.Decoder(list
 def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[bytes]:
     """Encodes commands and groups, in order, as log operations.
 
-    `trim` omits added fields at their defaults, which takes time and matters only to older members.
+    `trim` omits fields that newer schemas added, if they have their defaults (see compat.py). That
+    takes time, and matters only to members that run an older release.
     """
     payloads: list[bytes] = []
     written = {id(one): _encode(one, trim) for one in commands if isinstance(one, Group)}

@@ -40,7 +40,7 @@ class _Layout(NamedTuple):
 
 
 def trimmed(value: Any, schema: int = FIRST_RELEASED_SCHEMA) -> Any:
-    """The value to encode: without trailing fields newer than `schema` that have their default."""
+    """Returns a value for encoding, without trailing fields newer than `schema` at default."""
     kind: Any = type(value)
     if kind is tuple or kind is list:
         if _SCALARS.issuperset(map(type, value)):
@@ -86,7 +86,7 @@ def for_schema(record: _S, schema: int) -> _S:
 
 @functools.cache
 def _layout(kind: type) -> _Layout | None:
-    """None if values of this type never contain an added field."""
+    """Finds where a type has `Since` fields; None if its values never contain one."""
     if not _has_added(kind, set()):
         return None
     added: list[_Added] = []

@@ -9,7 +9,7 @@ class Copied(Record, frozen=True):
     """How recent a shard's copy is. Versions are log indexes of the home shard.
 
     Attributes:
-        revision: the number of `CopyRows` applied, by which a sender notices another sender.
+        revision: the number of `CopyRows` applied, so that a sender can detect a concurrent one.
         version: every row is at least this recent; 0 before the first complete copy.
         newest: no row is more recent. It exceeds `version` while a copy is under way.
         checked_term: the last term whose leader has looked for a newer copy.

@@ -74,7 +74,7 @@ def _values(trait: Trait) -> Callable[[JobSpec], object]:
 
 
 def _is_set(trait: Trait) -> Callable[[JobSpec], bool]:
-    """A test of whether any field with this trait differs from its default."""
+    """Returns a function that tests whether a definition sets any field with this trait."""
     values = _values(trait)
     defaults = values(JobSpec(""))
     return lambda spec: values(spec) != defaults

@@ -1,7 +1,7 @@
 """The state machine: `apply(state, command)`, the one place where state changes.
 
-Total and deterministic: each command is checked first and then either changes the state or yields a
-Rejected and changes nothing. Every transition of a run goes through here:
+It is deterministic and handles every command: a command is checked first, and then either changes
+the state, or returns `Rejected` and changes nothing. Every transition of a run goes through here:
 
     PENDING ----Grant----> LEASED --Complete(SUCCEEDED)--> SUCCEEDED
        ^                     |----Complete(FAILED), Expire: attempts left ----> RETRY_WAIT
@@ -12,7 +12,7 @@ Rejected and changes nothing. Every transition of a run goes through here:
     PENDING, waiting for its needs --FailUnmet--> FAILED
     PENDING, a parent --AdvanceParent--> LEASED, without a lease --its last child ends--> any end
 
-Refuses to ask for anything: what depends on the host arrives in the command.
+Rules read nothing from the host. Any value that depends on it arrives in the command.
 """
 
 from __future__ import annotations
@@ -213,7 +213,11 @@ def refusal(state: State, command: Command) -> Rejected | None:
 
 
 def _shard_refusal(state: State, command: Command) -> Rejected | None:
-    """Checked before the request id, because a repeat must go to the current owner too."""
+    """Why this shard must reject a command; None if it may apply it.
+
+    This is checked before the request id, because a repeated request must also go to the shard that
+    owns its namespace now.
+    """
     return (
         ownership.command_refusal(state, command)
         or ties.batch_refusal(state, command)

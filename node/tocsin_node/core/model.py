@@ -70,7 +70,7 @@ class Cause(enum.StrEnum):
     AFTER = "AFTER"  # a run of another job has ended
     BACKFILL = "BACKFILL"  # a user requested past occurrences
     EVENT = "EVENT"  # an event for a subscription
-    CHILD = "CHILD"  # a part of its parent, or its parent on one host
+    CHILD = "CHILD"  # runs one part of a parent run, or runs it on one host
 
 
 # Runs with these causes stand for nominal times of their own job.
@@ -113,48 +113,52 @@ class Need(Record, frozen=True):
     """Makes each scheduled run of a job wait for the matching times of another one."""
 
     job: str
-    only_last: bool = False  # of the times in the window
-    offset_ms: int = 0  # moves the window
+    only_last: bool = False  # wait only for the last upstream time in the run's period
+    offset_ms: int = 0  # shifts the period in which upstream times are looked for
     ignore_skipped: bool = False
-    fail_fast: bool = False  # an upstream failure ends the run
+    fail_fast: bool = False  # fail the waiting run as soon as a needed run fails
 
 
 class EventKind(enum.StrEnum):
     """What a notification can be about."""
 
-    ATTEMPT_FAILED = "attempt_failed"  # or its lease expired; another attempt follows
+    ATTEMPT_FAILED = "attempt_failed"  # an attempt failed or expired, and a retry follows
     DEAD_LETTER = "dead_letter"  # a run ended as FAILED
-    RECOVERED = "recovered"  # the first run that succeeded after that
+    RECOVERED = "recovered"  # the first successful run after a dead letter
     ALERT_RAISED = "alert_raised"  # see rules/alerts.py
-    ALERT_CLEARED = "alert_cleared"  # by a run that succeeded
+    ALERT_CLEARED = "alert_cleared"  # a successful run ended the alert
     OVERDUE = "overdue"  # see rules/overdue.py
     AUTO_PAUSED = "auto_paused"  # see rules/auto_pause.py
-    ALARM_RAISED = "alarm_raised"  # of the cluster; the event names no job
+    ALARM_RAISED = "alarm_raised"  # a cluster alarm; the event names no job
     ALARM_CLEARED = "alarm_cleared"
-    SUMMARY = "summary"  # holds other events; it cannot be subscribed to
+    SUMMARY = "summary"  # a batch of other events; it cannot be subscribed to
 
 
-# What a subscription stores if it names no events. Such a one also receives `OPT_IN_EVENTS`.
+# The events stored for a subscription that names none. It also receives `OPT_IN_EVENTS`.
 DEFAULT_EVENTS = (
     EventKind.ALERT_CLEARED,
     EventKind.ALERT_RAISED,
     EventKind.DEAD_LETTER,
     EventKind.RECOVERED,
 )
-# Only jobs that ask for them raise these. Naming them needs schema 6.
+# Only jobs with `finish_within` or `pause_after_failures` raise these events. A subscription that
+# names them needs schema 6.
 OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
 RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)  # the others need schema 6
 ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
-ALARM_WATCHERS = ""  # the key in `State.subscriptions` of those that want alarms
+ALARM_WATCHERS = ""  # the key in `State.subscriptions` for subscriptions to cluster alarms
 
 
 class Notify(Record, frozen=True):
     """Makes a job a subscription: each matching event of a watched job creates a run of it."""
 
     events: tuple[EventKind, ...]  # sorted
-    jobs: tuple[str, ...] = ()  # full names, sorted; empty: its whole namespace
-    after_failures: Annotated[int, Since(6)] = 0  # one dead letter per streak this long; 0: each
-    summary_ms: Annotated[int, Since(6)] = 0  # the least time between its runs; 0: one per event
+    jobs: tuple[str, ...] = ()  # the watched jobs' full names, sorted; empty: the whole namespace
+    # Send `dead_letter` only after this many failed runs in a row, and only once until the job
+    # recovers. 0: send it for every failed run.
+    after_failures: Annotated[int, Since(6)] = 0
+    # Batch events into summaries, and run at most once in this interval. 0: one run per event.
+    summary_ms: Annotated[int, Since(6)] = 0
 
 
 class Period(Record, frozen=True):
@@ -175,19 +179,20 @@ class Event(Record, frozen=True):
     run: str  # the run concerned, or empty
     index: int  # log index of the entry that caused it
     time_ms: int
-    attempt: int = 0  # that failed or succeeded
+    attempt: int = 0  # the number of the attempt that failed or succeeded
     max_attempts: int = 0
     token: int = 0  # of that attempt
     error_kind: str = ""
-    error_message: str = ""  # shortened
-    streak: Annotated[int, Since(6)] = 0  # failed runs in a row, which the run extended or ended
-    events: Annotated[tuple[Event, ...], Since(6)] = ()  # of a summary, oldest first
-    period: Annotated[Period | None, Since(6)] = None  # of the run
-    upstream: Annotated[str, Since(6)] = ""  # of the run
+    error_message: str = ""  # shortened to `ERROR_CHARS_MAX`
+    # The number of failed runs in a row, including this run or ended by its success.
+    streak: Annotated[int, Since(6)] = 0
+    events: Annotated[tuple[Event, ...], Since(6)] = ()  # a summary's events, oldest first
+    period: Annotated[Period | None, Since(6)] = None  # copied from the run
+    upstream: Annotated[str, Since(6)] = ""  # copied from the run
 
 
 class Alarm(Record, frozen=True):
-    """The cluster's alarms of one kind, as subscriptions know them."""
+    """The cluster's alarms of one kind, as last reported to subscriptions."""
 
     kind: str
     count: int
@@ -199,7 +204,7 @@ class Dropped(Record, frozen=True):
 
     job: str  # the subscription
     count: int
-    time_ms: int  # of the last one
+    time_ms: int  # when the last event was dropped
     index: int  # log index of the entry that caused it
 
 
@@ -223,7 +228,7 @@ class Schedule(Record, frozen=True):
     # into the past.
     decided_s: tuple[int, ...] = ()
     late_s: tuple[int, ...] = ()
-    # The mark and the release of the old rules from which those corrections were computed.
+    # The job's mark and the old tzdata release from which those corrections were computed.
     mark_s: int = 0
     decided_by: str = ""
 
@@ -240,7 +245,7 @@ class Window(Record, frozen=True):
 
     weekdays: int  # bit n is set for weekday n, 0 = Sunday
     from_s: int  # second of the day
-    to_s: int  # up to 86,400; if not later than from_s, of the next day
+    to_s: int  # up to 86,400; if not later than `from_s`, the window ends on the next day
 
 
 class CalendarSpec(Record, frozen=True):
@@ -294,7 +299,7 @@ class BulkOperation(Record, frozen=True):
     id: int  # log index of the entry that began it
     kind: WideKind
     subject: str  # a calendar's name, a tzdata release, or a backfill's `Order`
-    time_ms: int  # the planning time; occurrences up to it follow the old plan
+    time_ms: int  # when it began; occurrences up to this time follow the old plan
     total: int  # jobs or runs affected, as counted at the start
     done: int = 0  # how many are finished
     cursor: str = ""  # names up to this one are finished
@@ -324,13 +329,13 @@ class Param(Record, frozen=True):
 class FanOut(Record, frozen=True):
     """Makes each run of a job a parent, with a child for each part or for each host."""
 
-    count: int = 0  # of parts; 0: one child per host
-    names: tuple[str, ...] = ()  # of the parts; none: they are numbered from 0
-    labels: tuple[tuple[str, str], ...] = ()  # that a host must have, sorted
-    max_parallel: int = 0  # children of the job; 0: any number
-    tolerate: int = 0  # children of a run that need not succeed
+    count: int = 0  # the number of parts; 0: one child per host
+    names: tuple[str, ...] = ()  # part names; empty: parts are numbered from 0
+    labels: tuple[tuple[str, str], ...] = ()  # labels that a host must have, sorted
+    max_parallel: int = 0  # limit on the job's concurrently running children; 0: none
+    tolerate: int = 0  # how many children may fail or be cancelled in a successful run
     host_wait_ms: int = 0
-    jitter_ms: int = 0  # delays each host instead of the parent
+    jitter_ms: int = 0  # window for a per-host delay, used instead of delaying the parent
 
 
 class JobSpec(Record, frozen=True):
@@ -357,15 +362,17 @@ class JobSpec(Record, frozen=True):
     concurrency_key: str = ""  # shared by jobs of one namespace
     max_concurrent_per_key: int = 0
     after: tuple[After, ...] = ()  # upstream jobs whose ended runs start this one
-    must_succeed_within_ms: int = 0  # otherwise an alert is raised; 0: no deadline
+    must_succeed_within_ms: int = 0  # raise an alert after this long without a success; 0: never
     exclusions: tuple[str, ...] = ()  # calendars, namespace/calendar, sorted
     on_excluded: OnExcluded = OnExcluded.SKIP
     calendars: tuple[int, ...] = ()  # the version of each calendar that it was planned with
     notify: Notify | None = None  # set for a subscription; see rules/notifications.py
     description: Annotated[str, Since(5)] = ""
-    keep_runs: Annotated[int, Since(6)] = 0  # finished ones; 0: `Limits.runs_per_job`
-    uncounted_drains: Annotated[int, Since(6)] = 0  # per run
-    finish_within_ms: Annotated[int, Since(6)] = 0  # after the nominal time; 0: no deadline
+    keep_runs: Annotated[int, Since(6)] = 0  # finished runs to keep; 0: `Limits.runs_per_job`
+    # How many attempts of a run a draining worker may stop without using up `max_attempts`.
+    uncounted_drains: Annotated[int, Since(6)] = 0
+    # A run is overdue this long after its nominal time; 0: no deadline.
+    finish_within_ms: Annotated[int, Since(6)] = 0
     pause_after_failures: Annotated[int, Since(6)] = 0  # failed runs in a row; 0: never
     start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
     needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
@@ -400,7 +407,7 @@ class Job(Record, frozen=True):
     version: int  # log index of its last change
     create_time_ms: int
     update_time_ms: int
-    anchor_time_ms: int  # the origin of `every` without a start; unchanged by edits
+    anchor_time_ms: int  # `every` schedules without a start count from here; edits keep it
     version_mark_time_ms: int  # the mark when the current version began
     mark_time_ms: int  # every nominal time up to here is decided
     next_time_ms: int | None = None  # next nominal time; None: no further one
@@ -421,7 +428,7 @@ class Job(Record, frozen=True):
 
     @property
     def alert_due_ms(self) -> int | None:
-        """When an alert is due unless a run succeeds. None if there is one, or no deadline."""
+        """When an alert is due unless a run succeeds; None if already raised or not set."""
         if self.watch is None or self.watch.alert_time_ms is not None or self.deleted:
             return None
         since_ms = self.watch.last_success_ms
@@ -446,10 +453,13 @@ class Job(Record, frozen=True):
 
 
 class Pause(Record, frozen=True):
-    """The options of a job's pause, if it holds runs or ends by itself."""
+    """The options of a job's pause. Stored only if the pause ends by itself or is a hold.
+
+    An ordinary pause only stops the schedule. A hold also keeps waiting runs from starting.
+    """
 
     job: str
-    hold_index: int = 0  # log index from which it holds runs; 0: it holds none
+    hold_index: int = 0  # log index at which the hold began; 0: the pause is not a hold
     until_ms: int = 0  # when it ends; 0: when the job is resumed
     newest: str = ""  # the last run that an upstream job created during the hold
 
@@ -457,11 +467,11 @@ class Pause(Record, frozen=True):
 class FinishDeadline(Record, frozen=True):
     """When a run, or a skipped occurrence, becomes overdue."""
 
-    name: str  # of the run; of the job for a skipped occurrence
+    name: str  # the run's name; for a skipped occurrence, the job's name
     job: str
     from_ms: int  # the nominal time, or the due time of a run without one
     until_ms: int
-    skipped: str = ""  # the reason in the ledger
+    skipped: str = ""  # why the occurrence was skipped, as in the ledger; empty for a run
 
 
 class Lease(Record, frozen=True):
@@ -493,7 +503,7 @@ class Attempt(Record, frozen=True):
 class RefusedReport(Record, frozen=True):
     """A report that arrived after its lease had ended."""
 
-    token: int  # in the report
+    token: int  # the fencing token that the report presented
     index: int  # log index of the refusal
     time_ms: int
 
@@ -502,32 +512,34 @@ class Child(Record, frozen=True):
     """Which child of its parent a run is."""
 
     parent: str
-    count: int  # of its parent's children
-    index: int | None = None  # None: the number in its name, so that all can share this record
+    count: int  # how many children its parent has
+    # Its position among them. None: read it from the run's name, so siblings can share this record.
+    index: int | None = None
     host: str = ""
-    on_schedule: bool = False  # a host's child of an occurrence; the overlap policy applies
+    on_schedule: bool = False  # a per-host child of a scheduled run; the overlap policy applies
 
 
 class Family(Record, frozen=True):
-    """A parent's account of its children. It does not depend on their records being kept."""
+    """A parent run's tally of its children. It stays correct after their runs are evicted."""
 
     count: int
     done: bytes  # one bit for each child that has succeeded
     hosts: tuple[str, ...] = ()
-    created: int = 0  # children below this index have been created, since its start or retry
-    swept: int = 0  # those below this one have been cancelled
+    created: int = 0  # children with a lower index were created since the parent's start or retry
+    swept: int = 0  # cancelling the parent has reached the children with a lower index
     unfinished: int = 0
     succeeded: int = 0
     failed: int = 0
     cancelled: int = 0
-    problem: str = ""  # of the first child that failed, or else was cancelled
+    problem: str = ""  # the reason of the first failed child, or else of the first cancelled one
     # One bit for each host whose child was coalesced into a later one that has not ended.
     covered: Annotated[bytes, Since(7)] = b""
-    is_passed: Annotated[bool, Since(7)] = False  # a trigger started ahead of it during a hold
+    # A triggered run started ahead of this parent during a hold, so its children wait for that run.
+    is_passed: Annotated[bool, Since(7)] = False
 
 
 class Missed(Record, frozen=True):
-    """Nominal times of a job that a host's next child will cover."""
+    """Occurrences of a job that a host missed, and that its next child run will cover."""
 
     job: str
     uid: int
@@ -541,7 +553,7 @@ class Host(Record, frozen=True):
     queue: str
     name: str
     join_time_ms: int
-    principal: str = ""  # that alone may use the name; empty if it joined without auth
+    principal: str = ""  # the only principal that may use the name; empty if joined without auth
     labels: tuple[tuple[str, str], ...] = ()  # sorted
     revision: int = 0  # log index at which it last joined or became absent
     absent_since_ms: int = 0  # 0: it is present
@@ -563,9 +575,9 @@ class Origin(Record, frozen=True):
     upstream: str = ""  # the run that this one comes after
     event: Event | None = None  # set for a run of a subscription
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
-    # The period of the upstream run. It is no occurrence of this job, which has no nominal time.
+    # The upstream run's period. A run started by `after` has no nominal time of its own.
     inherited: Annotated[Period | None, Since(6)] = None
-    rerun: Annotated[int, Since(6)] = 0  # id of the backfill with downstream jobs that made it
+    rerun: Annotated[int, Since(6)] = 0  # id of the `backfill --downstream` that created the run
     params: Annotated[bytes, Since(6)] = b""  # a trigger's final values, as a JSON object
     child: Annotated[Child | None, Since(6)] = None
     # The arguments in `payload` that were copied from the job, and not given by the trigger.
@@ -573,7 +585,7 @@ class Origin(Record, frozen=True):
 
     @property
     def input_bytes(self) -> int:
-        """What the run adds to the total of payloads. A child shares its parent's input."""
+        """The bytes counted against the payload limit. A child shares its parent's input."""
         return 0 if self.child else len(self.payload or b"") + len(self.params)
 
     @property
@@ -609,9 +621,11 @@ class RunProgress(Record, frozen=True):
     refused_count: int = 0  # reports refused because their token was stale
     refused: tuple[RefusedReport, ...] = ()  # the last few
     hand_retry_count: int = 0  # manual retries
-    drain_count: Annotated[int, Since(6)] = 0  # uncounted drains; each allows one more attempt
-    released_to_ms: Annotated[int, Since(6)] = 0  # its needs are met for its times up to here
-    family: Annotated[Family | None, Since(6)] = None  # of a parent that has ever started
+    # Attempts stopped by a worker's drain and not counted; each allows one more attempt.
+    drain_count: Annotated[int, Since(6)] = 0
+    # The run's needs are met for the nominal times that it covers up to this one.
+    released_to_ms: Annotated[int, Since(6)] = 0
+    family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
 
 
 class Run(Record, frozen=True):
@@ -672,7 +686,7 @@ class Run(Record, frozen=True):
 
     @property
     def awaits_needs(self) -> bool:
-        """Whether it covers a time for which it has not been released."""
+        """Whether the run covers a nominal time whose needs are not yet recorded as met."""
         return (
             bool(self.template.needs)
             and self.origin.cause in SCHEDULED_CAUSES
@@ -772,7 +786,7 @@ class Range(Record, frozen=True):
 
     from_ms: int
     to_ms: int
-    count: int  # a lower bound if one decision covered over 1,000
+    count: int  # the number of times; a lower bound if one decision covered over 1,000
     outcome: Outcome
     run: str  # COALESCED: the covering run. RUN: a run that may still miss its start deadline
     reason: str
@@ -854,7 +868,7 @@ class ScopeLimits(Record, frozen=True):
     burst: int = 1  # size of the token bucket
     paused: bool = False  # no grants
     note: str = ""  # who paused it and why
-    level: int = 0  # of the bucket, see limits.py
+    level: int = 0  # the token bucket's content at `level_time_ms`; see rules/limits.py
     level_time_ms: int = 0
     rate_interval_ms: int = SECOND_MS
     until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed
@@ -866,7 +880,7 @@ class Limits(Record, frozen=True):
     jobs: int = 1_000_000
     jobs_per_namespace: int = 1_000_000
     pending_runs: int = 1_000_000
-    runs_per_job: int = 20  # finished ones
+    runs_per_job: int = 20  # finished runs to keep
     finished_runs: int = 1_000_000
     run_retention_ms: int = 30 * DAY_MS
     ledger_window_ms: int = 30 * DAY_MS
@@ -876,7 +890,7 @@ class Limits(Record, frozen=True):
 
 
 class ByteLimits(Record, frozen=True):
-    """Cluster-wide totals in bytes; 0 means unbounded. See shares.py."""
+    """Cluster-wide limits on total sizes in bytes; 0 means unbounded. See shares.py."""
 
     outputs: int = 0
     payloads: int = 0
@@ -910,7 +924,7 @@ def utc_text(time_ms: int) -> str:
 
 
 def idempotency_key(run: Run) -> str:
-    """The same for all attempts of a run, and never used by another one."""
+    """Returns a key that is the same for all attempts of a run, and unique to that run."""
     return f"{run.name}#{run.uid}"
 
 

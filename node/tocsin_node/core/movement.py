@@ -1,4 +1,4 @@
-"""The records of a move of namespaces between shards, and of the operations that it excludes."""
+"""The records of moves of namespaces between shards, and of the lock on cross-shard operations."""
 
 from __future__ import annotations
 
@@ -55,9 +55,13 @@ class Move(Record, frozen=True):
 
 
 class Step(enum.StrEnum):
-    """How far the source of a move has come."""
+    """How far a move has come on its source shard.
 
-    WAITING = "waiting"  # for leases and bulk operations; the namespaces run as usual
+    A QUIET namespace starts no runs. A SEALED one accepts no writes, so that it can be copied. Once
+    it is RELEASED, the source has given it up and the move cannot be aborted.
+    """
+
+    WAITING = "waiting"  # for leases and bulk operations to end; the namespaces run as usual
     QUIET = "quiet"
     SEALED = "sealed"
     RELEASED = "released"
@@ -72,8 +76,8 @@ class Departure(Record, frozen=True):
 
     Attributes:
         step_time_ms: when the current step began.
-        tries: how often the namespaces have become quiet.
-        quiet_time_ms: when they last did.
+        tries: how many times the move has entered QUIET.
+        quiet_time_ms: when it last entered QUIET.
     """
 
     epoch: int
@@ -86,7 +90,7 @@ class Departure(Record, frozen=True):
     tries: int = 0
     quiet_time_ms: int = 0
     seal_time_ms: int = 0
-    purged_count: int = 0  # of the namespaces
+    purged_count: int = 0  # how many of the namespaces the source has deleted
     state: MoveState = MoveState.RUNNING
     message: str = ""
 

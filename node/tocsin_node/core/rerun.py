@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import Record, RunState
 
-# The order is stored.
+# Positions in this tuple are stored in `RerunJob.packed`, so do not reorder it.
 _STATES = (RunState.PENDING, RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 _WIDTH = 8
 

@@ -16,7 +16,7 @@ class Reason(enum.StrEnum):
     RUN_NOT_FOUND = "RUN_NOT_FOUND"
     RUN_FINISHED = "RUN_FINISHED"
     ETAG_MISMATCH = "ETAG_MISMATCH"
-    REQUEST_EXPIRED = "REQUEST_EXPIRED"  # its id may have been applied and evicted
+    REQUEST_EXPIRED = "REQUEST_EXPIRED"  # too old: it may have been applied, and its id evicted
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
     UPSTREAM_UNSCHEDULED = "UPSTREAM_UNSCHEDULED"  # a needed job has no schedule
@@ -27,7 +27,7 @@ class Reason(enum.StrEnum):
     FENCED = "FENCED"  # the lease is over, or a newer attempt has it
     NOT_DUE = "NOT_DUE"  # its time has not come
     NOT_READY = "NOT_READY"  # the run cannot be granted in its state
-    BLOCKED = "BLOCKED"  # another run excludes this one now
+    BLOCKED = "BLOCKED"  # another run, a limit or a pause keeps this run from starting now
     RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only failed or cancelled runs can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
     RUN_STARTED = "RUN_STARTED"  # its due time can no longer change
@@ -71,5 +71,5 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
 
 Result = Applied | Rejected
 
-# A move has halted the namespace, or taken it away. A leader loop skips it from then on.
+# Reasons that mean a namespace is being moved or has left this shard. Leader loops skip it.
 HALTED = frozenset({Reason.NAMESPACE_MOVING, Reason.WRONG_SHARD})

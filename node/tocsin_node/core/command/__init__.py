@@ -269,5 +269,5 @@ def check_schema(command: Command) -> None:
 
 
 def digest(*parts: object) -> bytes:
-    """Hashes a request's body, to distinguish a repeat from another request with the same id."""
+    """Hashes a request's body, to tell a retry from a different request with the same id."""
     return hashlib.blake2b(_encoder.encode(trimmed(parts)), digest_size=16).digest()

@@ -10,7 +10,7 @@ from tocsin_node.core.compat import Since
 
 
 class EnableAuth(Command, frozen=True, tag=60):
-    """From now on every node requires tokens, and queue grants apply."""
+    """Turns on access control: every node requires tokens, and queue grants apply."""
 
     schema: ClassVar[int] = 5
 
@@ -24,12 +24,13 @@ class ApplyAccess(Command, frozen=True, tag=61):
     principals: tuple[Principal, ...] = ()
     namespaces: tuple[NamespacePolicy, ...] = ()
     tokens: tuple[Token, ...] = ()
-    merge: bool = False  # add to existing roles and grants instead
+    merge: bool = False  # add to existing roles and grants instead of replacing them
     prune: bool = False  # remove or revoke everything that is not listed
     reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
-    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
-    bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # one without roles is removed
-    prune_bindings: Annotated[bool, Since(6)] = False  # remove those that are not listed
+    # the namespace whose owner sent the command; empty for an admin
+    by_owner: Annotated[str, Since(6)] = ""
+    bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # a binding without roles is removed
+    prune_bindings: Annotated[bool, Since(6)] = False  # remove the unlisted bindings
 
 
 class RevokeToken(Command, frozen=True, tag=62):
@@ -37,7 +38,8 @@ class RevokeToken(Command, frozen=True, tag=62):
 
     request: RequestKey
     name: str  # the token's id
-    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
+    # the namespace whose owner sent the command; empty for an admin
+    by_owner: Annotated[str, Since(6)] = ""
 
 
 class OpenSession(Command, frozen=True, tag=63):
@@ -59,7 +61,7 @@ class CloseSession(Command, frozen=True, tag=64):
 
 
 class SignIn(Command, frozen=True, tag=120):
-    """Opens a session for an ID token that the leader has verified. It carries no part of it."""
+    """Opens a session for an ID token that the leader has verified. The token is not logged."""
 
     schema: ClassVar[int] = 6
 
@@ -87,4 +89,4 @@ class RecordAction(Command, frozen=True, tag=65):
     schema: ClassVar[int] = 5
 
     request: RequestKey
-    name: str  # its target
+    name: str  # what the call acted on

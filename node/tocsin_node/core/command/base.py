@@ -22,16 +22,16 @@ class Behind(Record, frozen=True):
     from_ms: int
     to_ms: int
     count: int
-    excluded: bool = False  # by a calendar; else they follow the decision's `behind_outcome`
+    excluded: bool = False  # True: a calendar excludes them. False: they get `behind_outcome`
 
 
 class Decision(Record, frozen=True):
     """The leader's decision about a job's oldest undecided times, up to one occurrence.
 
     `behind_*` describe the times before the occurrence: COALESCED into its run, MISSED under the
-    misfire policy, or SKIPPED during a pause. A decision may have only those. If a calendar
-    excludes some of them, `stretches` lists them in order and replaces `behind_from_ms`,
-    `behind_to_ms` and `behind_count`.
+    misfire policy, or SKIPPED during a pause. A decision may have only such earlier times, and no
+    occurrence. If a calendar excludes some of the earlier times, `stretches` lists all of them in
+    order and replaces `behind_from_ms`, `behind_to_ms` and `behind_count`.
     """
 
     occurrence_ms: int | None
@@ -41,12 +41,12 @@ class Decision(Record, frozen=True):
     behind_to_ms: int = 0
     behind_count: int = 0  # 0: none
     behind_outcome: Outcome = Outcome.COALESCED
-    behind_reason: str = ""  # for SKIPPED, if it is not a pause
+    behind_reason: str = ""  # why the earlier times are SKIPPED, if not because of a pause
     stretches: tuple[Behind, ...] = ()
 
     @property
     def first_ms(self) -> int | None:
-        """The oldest nominal time that it decides; None: it decides none."""
+        """The oldest nominal time that this decision covers; None if it covers none."""
         if self.stretches:
             return self.stretches[0].from_ms
         return self.behind_from_ms if self.behind_count else self.occurrence_ms

@@ -19,7 +19,7 @@ class SetCalendar(Command, frozen=True, tag=30):
 
     request: RequestKey
     name: str
-    version: int  # the one that it replaces; 0: there is none
+    version: int  # the calendar version to replace; 0 for a new calendar
     spec: CalendarSpec
 
 
@@ -30,7 +30,7 @@ class DeleteCalendar(Command, frozen=True, tag=31):
 
 
 class ReplanJob(Command, frozen=True, tag=32):
-    """A step of a bulk operation: decides a job up to the planning time, and replans it.
+    """A step of a calendar change: decides a job's times up to the change, and replans it.
 
     `decisions` follow the old plan. If they do not fit in one entry, `settled` is False: only the
     job's mark moves, and further steps follow.
@@ -48,7 +48,7 @@ class ReplanJob(Command, frozen=True, tag=32):
 
 
 class AdvanceWide(Command, frozen=True, tag=33):
-    """Records that a bulk operation has finished all names up to a cursor."""
+    """Records a bulk operation's progress: all names up to `cursor` are finished."""
 
     change: int
     cursor: str
@@ -120,14 +120,15 @@ class RerunTimes(Command, frozen=True, tag=102):
 
     change: int
     job: str
-    created: int  # before this command
+    created: int  # how many runs the backfill had created for this job before this command
     count: int
 
 
 class BackfillRuns(Command, frozen=True, tag=50):
     """Creates the runs of consecutive occurrences in one ledger range, and splits that range.
 
-    The parts on both sides must end at nominal times, which only the leader can compute.
+    `left_*` and `right_*` describe what remains of the range before and after `times`. Their ends
+    must be nominal times, which only the leader can compute.
     """
 
     change: int
@@ -156,4 +157,4 @@ class CancelBackfills(Command, frozen=True, tag=53):
 
     request: RequestKey
     name: str
-    downstream: tuple[str, ...]  # the other jobs whose runs the caller may cancel
+    downstream: tuple[str, ...]  # the downstream jobs whose runs the caller may cancel

@@ -20,7 +20,7 @@ class BeginTerm(Command, frozen=True, tag=1):
     term: int
     node_id: str
     limits: Limits
-    clock_source: str  # of its cluster time: "continued", "majority", "trusted" or "none"
+    clock_source: str  # where cluster time came from: "continued", "majority", "trusted" or "none"
     tzdata: str = ""  # release of its time zone database
 
 
@@ -45,7 +45,7 @@ class PauseGate(Command, frozen=True, tag=17):
     name: str
     paused: bool
     note: str
-    # When the pause ends. In a resume, if not 0: only a pause that ends at this time.
+    # For a pause: when it ends. For a resume: if not 0, resume only if the pause ends at this time.
     until_ms: Annotated[int, Since(6)] = 0
 
 
@@ -57,7 +57,7 @@ class DeleteGate(Command, frozen=True, tag=18):
 
 
 class ClockBase(Command, frozen=True, tag=38):
-    """Records the source of the leader's cluster time. The entry's stamp is the new base."""
+    """Records the source of the leader's cluster time. It continues from the entry's time."""
 
     source: str
     node_id: str = ""  # whose wall clock is trusted
@@ -71,7 +71,7 @@ class UseSchema(Command, frozen=True, tag=24):
 
 
 class SetByteLimits(Command, frozen=True, tag=80):
-    """Sets the totals for outputs, payloads and checkpoints."""
+    """Sets the limits on the total size of outputs, payloads and checkpoints."""
 
     schema: ClassVar[int] = 5
 
@@ -112,7 +112,7 @@ class JoinHost(Command, frozen=True, tag=107):
 
 
 class HostsAbsent(Command, frozen=True, tag=108):
-    """Marks hosts as absent, or removes them, unless they have joined since a log index."""
+    """Marks hosts as absent, or removes them. Skips hosts that changed after `seen_index`."""
 
     schema: ClassVar[int] = 6
 
@@ -126,4 +126,4 @@ class RemoveHost(Command, frozen=True, tag=109):
 
     request: RequestKey
     name: str
-    queue: str  # empty: from all
+    queue: str  # empty: remove the host from all queues

@@ -75,7 +75,7 @@ class ResumeJob(Command, frozen=True, tag=6):
     mark_time_ms: int
     decisions: tuple[Decision, ...]
     plan: Plan
-    until_ms: Annotated[int, Since(6)] = 0  # if not 0, only a pause that ends at this time
+    until_ms: Annotated[int, Since(6)] = 0  # if not 0, resume only if the pause ends at this time
 
 
 class TriggerJob(Command, frozen=True, tag=7):
@@ -87,12 +87,13 @@ class TriggerJob(Command, frozen=True, tag=7):
     delay_ms: Annotated[int, Since(6)] = 0
     at_time_ms: Annotated[int, Since(6)] = 0
     params: Annotated[bytes, Since(6)] = b""  # see `Origin.params`
-    version: Annotated[int, Since(6)] = 0  # of the job that its input was checked against; 0: none
+    # The job version that the trigger's input was checked against; 0: it was not checked.
+    version: Annotated[int, Since(6)] = 0
     default_args: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.default_args`
 
 
 class Fire(Command, frozen=True, tag=8):
-    """Decides the nominal times of a job from its mark up to the plan's."""
+    """Decides a job's nominal times from its current mark up to the new mark in `plan`."""
 
     name: str
     uid: int
@@ -103,7 +104,7 @@ class Fire(Command, frozen=True, tag=8):
 
 
 class CancelDeleted(Command, frozen=True, tag=26):
-    """Cancels a slice of a deleted job's remaining runs."""
+    """Cancels one batch of a deleted job's remaining runs."""
 
     job: str
     uid: int
@@ -136,7 +137,7 @@ class RaiseOverdue(Command, frozen=True, tag=95):
 
     schema: ClassVar[int] = 6
 
-    name: str  # of its `FinishDeadline`
+    name: str  # the `FinishDeadline.name` of that deadline
 
 
 class ApplyJobs(Command, frozen=True, tag=42):
@@ -157,8 +158,8 @@ class ApplyJobs(Command, frozen=True, tag=42):
 class CreateJobs(Command, frozen=True, tag=52):
     """A compact `ApplyJobs` that only creates jobs, stored by column.
 
-    All are planned from one instant, and none decides a past time. A column of equal values may
-    hold just one.
+    All the jobs are planned from the same instant, and none has a past time to decide. A column
+    whose values are all equal may store the value only once.
     """
 
     schema: ClassVar[int] = 4
@@ -168,7 +169,7 @@ class CreateJobs(Command, frozen=True, tag=52):
     definitions: list[bytes]  # from `encode_definition`, without payloads
     next_times_ms: list[int | None]  # the first nominal time of each definition
     names: list[str]
-    numbers: list[int]  # which of the definitions each job has
+    numbers: list[int]  # for each job, the position of its definition in `definitions`
     delays_ms: list[int]  # how long after its nominal time each job is due
     payloads: list[bytes]
 

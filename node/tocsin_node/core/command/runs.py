@@ -46,7 +46,8 @@ class Release(Command, frozen=True, tag=12):
     run: str
     token: int
     reason: str
-    withdrawn: Annotated[bool, Since(6)] = False  # its slot went to another shard; it never counts
+    # The worker's slot went to another shard. Such a release never uses an attempt.
+    withdrawn: Annotated[bool, Since(6)] = False
 
 
 class Expire(Command, frozen=True, tag=13):
@@ -77,7 +78,8 @@ class RetryRuns(Command, frozen=True, tag=15):
     request: RequestKey
     names: tuple[str, ...]
     current_definition: Annotated[bool, Since(5)] = False
-    ignore_needs: Annotated[bool, Since(6)] = False  # also releases runs that wait for them
+    # start the runs without waiting for their needs
+    ignore_needs: Annotated[bool, Since(6)] = False
 
 
 class NeededTimes(Record, frozen=True):
@@ -89,7 +91,10 @@ class NeededTimes(Record, frozen=True):
 
 
 class ReleaseRuns(Command, frozen=True, tag=100):
-    """Lets runs start whose needs were met at a log index, by these upstream times."""
+    """Lets runs start that were waiting for their needs.
+
+    The leader found the needs met at log index `seen_index`, by the upstream times in `times`.
+    """
 
     schema: ClassVar[int] = 6
 
@@ -99,7 +104,7 @@ class ReleaseRuns(Command, frozen=True, tag=100):
 
 
 class FailUnmet(Command, frozen=True, tag=101):
-    """Fails a run whose needs were not met at a log index, and that may wait no longer."""
+    """Fails a run that may wait no longer for needs that were still unmet at `seen_index`."""
 
     schema: ClassVar[int] = 6
 
@@ -150,7 +155,7 @@ class SaveCheckpoint(Command, frozen=True, tag=21):
 
 
 class AdvanceParent(Command, frozen=True, tag=105):
-    """Starts a parent if it waits, then creates or cancels the next of its children."""
+    """Starts a parent run if it is pending, then creates or cancels its next children."""
 
     schema: ClassVar[int] = 6
 
@@ -160,7 +165,7 @@ class AdvanceParent(Command, frozen=True, tag=105):
 class EndChildren(Command, frozen=True, tag=106):
     """Cancels or fails children of one parent that have not changed since a log index.
 
-    From schema 7, naming a started parent cancels the children that it has yet to create.
+    From schema 7, if `runs` includes a started parent, its uncreated children count as cancelled.
     """
 
     schema: ClassVar[int] = 6
@@ -168,12 +173,14 @@ class EndChildren(Command, frozen=True, tag=106):
     runs: tuple[str, ...]
     seen_index: int
     reason: str
-    fail: bool = False  # only with `hand_over`
-    hand_over: bool = False  # the next child on the host covers its times; not for a leased one
+    fail: bool = False  # fail the children instead of cancelling them; used only with `hand_over`
+    # Let the next child on the same host cover each child's occurrences. Leased children are
+    # skipped.
+    hand_over: bool = False
 
 
 class RescheduleRun(Command, frozen=True, tag=210):
-    """Changes the due time of a triggered run that has not started. Times are as in a trigger."""
+    """Changes the due time of a triggered run that has not started; times as in `TriggerJob`."""
 
     schema: ClassVar[int] = 7
 

@@ -17,7 +17,7 @@ class ShardCommand(Command, frozen=True):
 
 
 class AddShard(ShardCommand, frozen=True, tag=130):
-    """Records a new shard at home. Its id follows the highest one so far."""
+    """Records a new shard in the home shard. Its id is the highest so far plus one."""
 
     id: int
     port_offset: int
@@ -36,23 +36,23 @@ class FoundShard(ShardCommand, frozen=True, tag=132):
 
 
 class RecordOldWorkers(ShardCommand, frozen=True, tag=180):
-    """Notes at home that workers which do not know shards serve these queues."""
+    """Records in the home shard that workers without shard support serve these queues."""
 
     queues: tuple[str, ...]
 
 
 class CopyRows(ShardCommand, frozen=True, tag=185):
-    """Changes a shard's copy of home's shared state. The numbers are those of `Copied`."""
+    """Updates a shard's copy of the home shard's shared tables. `Copied` explains the numbers."""
 
-    revision: int  # that the copy must have
-    version: int  # of the source
+    revision: int  # the command is rejected unless the copy has this revision
+    version: int  # the version of the data that the rows were read from
     newest: int
     rows: tuple[Row, ...]
     last: bool  # the copy now equals the source
 
 
 class CopyChecked(ShardCommand, frozen=True, tag=186):
-    """Records that a term's leader has taken the newest copy that it could reach."""
+    """Records that a term's leader has fetched the newest reachable copy of the shared tables."""
 
     term: int
 
@@ -61,7 +61,7 @@ class PlaceNamespace(ShardCommand, frozen=True, tag=135):
     """Chooses the first shard of a namespace, at home."""
 
     namespace: str
-    shard: int  # unless the namespace has data at home, or a fence prefix ties it to a shard
+    shard: int  # ignored if the namespace has data at home, or a fence prefix ties it to a shard
 
 
 class AdoptNamespace(ShardCommand, frozen=True, tag=136):
@@ -72,13 +72,13 @@ class AdoptNamespace(ShardCommand, frozen=True, tag=136):
 
 
 class CloseQueue(ShardCommand, frozen=True, tag=137):
-    """Stops further namespaces from using a queue, while home chooses its anchor."""
+    """Stops further namespaces from using a queue while home chooses its `Anchor`."""
 
     queue: str
 
 
 class OpenQueue(ShardCommand, frozen=True, tag=138):
-    """Gives a closed queue its anchor. Without one, it undoes the `CloseQueue`."""
+    """Reopens a closed queue, with `namespace` as its `Anchor`. None only undoes the closing."""
 
     queue: str
     closed_index: int
@@ -86,7 +86,10 @@ class OpenQueue(ShardCommand, frozen=True, tag=138):
 
 
 class BeginExclusive(ShardCommand, frozen=True, tag=155):
-    """Keeps moves, tzdata updates, backups and removals from starting, until it ends or lapses."""
+    """Takes the lock that moves, tzdata updates, backups and shard removals share.
+
+    The lock is held until `EndExclusive` or the timeout.
+    """
 
     kind: ExclusiveKind
     holder: str
@@ -99,7 +102,7 @@ class EndExclusive(ShardCommand, frozen=True, tag=156):
 
 
 class BeginMove(ShardCommand, frozen=True, tag=157):
-    """Records a move at home. The index of its entry is the epoch of all its steps."""
+    """Records a move of namespaces at home. Its log index becomes the move's id, or epoch."""
 
     namespaces: tuple[str, ...]
     source: int
@@ -110,7 +113,7 @@ class BeginMove(ShardCommand, frozen=True, tag=157):
 
 
 class ReportMove(ShardCommand, frozen=True, tag=158):
-    """Records at home what the source has decided."""
+    """Records at home the state of a move, as its source shard has decided it."""
 
     epoch: int
     state: MoveState
@@ -119,7 +122,7 @@ class ReportMove(ShardCommand, frozen=True, tag=158):
 
 
 class BeginDeparture(ShardCommand, frozen=True, tag=159):
-    """Hands a move to its source, whose leader drives it from then on."""
+    """Starts a move on its source shard, whose leader drives the move from then on."""
 
     epoch: int
     namespaces: tuple[str, ...]
@@ -128,7 +131,7 @@ class BeginDeparture(ShardCommand, frozen=True, tag=159):
 
 
 class AdvanceDeparture(ShardCommand, frozen=True, tag=160):
-    """Takes the next step on the source. `tries` is the count that the driver saw."""
+    """Takes a move's next step on its source shard. `tries` must match `Departure.tries`."""
 
     epoch: int
     step: Step
@@ -150,7 +153,7 @@ class BeginArrival(ShardCommand, frozen=True, tag=162):
 
 
 class StagePiece(ShardCommand, frozen=True, tag=163):
-    """Stores the next piece of the copy on the target. Piece 0 starts it again."""
+    """Stores the next piece of a move's data on the target shard. Piece 0 restarts the copy."""
 
     epoch: int
     number: int
@@ -158,14 +161,14 @@ class StagePiece(ShardCommand, frozen=True, tag=163):
 
 
 class VerifyArrival(ShardCommand, frozen=True, tag=164):
-    """Checks the complete copy and reserves room for it."""
+    """Checks a move's copied data on the target shard, and reserves room for it."""
 
     epoch: int
     digest: bytes
 
 
 class ActivateArrival(ShardCommand, frozen=True, tag=165):
-    """Installs the next part of the copy. It is sent only after the source has released."""
+    """Installs the next part of a move's data, once the source has given up the namespaces."""
 
     epoch: int
     seal_time_ms: int
@@ -173,7 +176,7 @@ class ActivateArrival(ShardCommand, frozen=True, tag=165):
 
 
 class DiscardArrival(ShardCommand, frozen=True, tag=166):
-    """Deletes the copy. It is sent only after the source has aborted."""
+    """Deletes a move's copied data on the target shard, once the source has aborted."""
 
     epoch: int
     source: int

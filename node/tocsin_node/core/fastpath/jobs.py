@@ -92,7 +92,7 @@ def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
 
 
 def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
-    """Whether all names are free, and no limit is in the way."""
+    """Whether all the job names are unused, and the new jobs would exceed no limit."""
     limits, count = state.limits, len(state.jobs) + len(names)
     if count > limits.jobs or len(set(names)) < len(names) or state.transfers.incoming:
         return False

@@ -26,7 +26,10 @@ _UNDECIDED = (ArrivalStep.COPYING, ArrivalStep.VERIFIED)
 
 
 def begin(state: State, command: BeginArrival) -> Result:
-    """The namespaces keep their phase until the copy starts, which may be minutes later."""
+    """Records the move on its target. The namespaces' phase changes only when copying starts.
+
+    That may be minutes later.
+    """
     if _arrival(state, command.epoch, *_UNDECIDED) is not None:
         return Applied(repeated=True)
     if (last := state.moves.arrival) is not None and last.epoch >= command.epoch:
@@ -53,7 +56,11 @@ def stage(state: State, command: StagePiece) -> Result:
 
 
 def verify(state: State, command: VerifyArrival) -> Result:
-    """Any driver's complete copy will do, since each was read while the source was sealed."""
+    """Checks the complete copy against its digest.
+
+    It does not matter which source leader sent the copy, because each read it while the namespaces
+    were sealed against writes.
+    """
     arrival = _arrival(state, command.epoch, *_UNDECIDED)
     if arrival is None:
         return _stale(command.epoch)
@@ -66,7 +73,10 @@ def verify(state: State, command: VerifyArrival) -> Result:
 
 
 def activate(state: State, command: ActivateArrival) -> Result:
-    """Takes one bounded step; the first raises the index. Returns whether it was the last."""
+    """Installs one bounded part of the copy. The result says whether it was the last part.
+
+    The first step also raises this shard's index offset.
+    """
     if _arrival(state, command.epoch, ArrivalStep.ACTIVE) is not None:
         return Applied(True, repeated=True)
     arrival = _arrival(state, command.epoch, ArrivalStep.VERIFIED, ArrivalStep.INSTALLING)
@@ -85,7 +95,7 @@ def activate(state: State, command: ActivateArrival) -> Result:
 
 
 def discard(state: State, command: DiscardArrival) -> Result:
-    """Records the abort even if the move never began here, because its start may still arrive."""
+    """Aborts the move here. It is recorded even before `BeginArrival`, which may still come."""
     last = state.moves.arrival
     if last is None or last.epoch < command.epoch:
         state.moves.put(Arrival(command.epoch, (), command.source, ArrivalStep.DISCARDED))

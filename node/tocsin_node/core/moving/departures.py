@@ -3,7 +3,8 @@
     WAITING <-> QUIET -> SEALED -> RELEASED -> PURGING -> PURGED -> ENDED
        '----------'--------'-----> ABORTED -------------------------^
 
-A step names its epoch and its try, so one from a deposed driver changes nothing.
+Each step names the move's epoch and `Departure.tries`, so a late step from a deposed leader changes
+nothing.
 """
 
 from __future__ import annotations
@@ -46,14 +47,17 @@ def bulk_operations(state: State, namespaces: Collection[str]) -> list[BulkOpera
 
 
 def begin(state: State, command: BeginDeparture) -> Result:
-    """Home begins a move only after the last one has ended, so the old record can be replaced."""
+    """Starts a move on its source, and replaces the record of the previous move.
+
+    That is safe because home begins a move only after the previous one has ended.
+    """
     last = state.moves.departure
     if last is not None and last.epoch >= command.epoch:
         return Applied(repeated=True)
     what = command.epoch, command.namespaces, command.target, command.force
     departure = Departure(*what, state.time_ms, state.time_ms)
     for namespace in command.namespaces:
-        # Without a record it was placed here, and the entry that adopts it has not arrived yet.
+        # A namespace with no record was placed here, but its `AdoptNamespace` has not arrived yet.
         held = state.sharding.ownership.get(namespace)
         if held is not None and (held.phase is not Phase.ACTIVE or held.epoch > command.epoch):
             message = f"shard {state.sharding.shard_id} does not own namespace {namespace}"
@@ -61,7 +65,7 @@ def begin(state: State, command: BeginDeparture) -> Result:
             state.moves.put(failed)
             return Applied()
     if state.sharding.shard_id != HOME:
-        state.sharding.raise_index(command.epoch)  # as that entry would have done
+        state.sharding.raise_index(command.epoch)  # as `AdoptNamespace` would have done
     _set_phase(state, departure, Phase.ACTIVE)
     state.moves.put(departure)
     return Applied()

@@ -15,7 +15,7 @@ from tocsin_node.core.store.state import State
 
 
 def shard_of(state: State, namespace: str) -> int:
-    """The owner of a namespace by home's directory. One that was never placed is at home."""
+    """The shard that home's directory lists for a namespace; home if it was never placed."""
     placement = state.sharding.directory.get(namespace)
     return HOME if placement is None else placement.shard
 
@@ -38,14 +38,14 @@ def is_repeat(move: Move, namespaces: Iterable[str], target: int) -> bool:
 
 
 def begin(state: State, command: BeginMove) -> Result:
-    """Returns the epoch of the move."""
+    """Records a new move, and returns its epoch."""
     running = state.moves.unfinished()
     if running is not None and is_repeat(running, command.namespaces, command.target):
         return Applied(running.epoch, repeated=True)
     if (refused := cannot_begin(state, command)) is not None:
         return refused
     for placement in filter(None, map(state.sharding.directory.get, command.namespaces)):
-        if placement.epoch == state.index:  # by this entry, so the move would have the same epoch
+        if placement.epoch == state.index:  # placed by this entry, so the epochs would be equal
             return _just_placed(placement.namespace)
     for namespace in command.namespaces:
         if namespace not in state.sharding.directory:
@@ -53,7 +53,7 @@ def begin(state: State, command: BeginMove) -> Result:
             state.sharding.put(Placement(namespace, HOME, 0))
     what = command.namespaces, command.source, command.target, command.force
     state.moves.put(Move(state.index, *what, command.ties, command.job_count, state.time_ms))
-    state.moves.exclusive = None  # it has lapsed
+    state.moves.exclusive = None  # any lock that is still recorded has expired
     return Applied(state.index)
 
 
@@ -79,7 +79,10 @@ def _just_placed(namespace: str) -> Rejected:
 
 
 def _fence_refusal(state: State, command: BeginMove) -> Rejected | None:
-    """The source found the ties, but its copy of the fence prefixes may have been behind."""
+    """Rejects a move that leaves behind a namespace tied to it by a fence prefix.
+
+    The source shard looked for ties, but its copy of the prefixes may have been out of date.
+    """
     groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
     moved = frozenset(command.namespaces)
     for other, group in groups.items():

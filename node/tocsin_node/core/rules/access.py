@@ -20,7 +20,7 @@ from tocsin_node.core.store.state import State
 SESSION_MS = DAY_MS // 2
 SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
 RECORDS_MAX = 50_000  # each of principals, namespaces, tokens and bindings
-PATTERNS_MAX = 100  # a sign-in may have to try each
+PATTERNS_MAX = 100  # bindings with a `{namespace}` pattern; a sign-in may have to try each
 EXPIRED_KEPT_MS = 30 * DAY_MS
 REINSTATE_WITHIN_MS = DAY_MS
 
@@ -40,7 +40,7 @@ def enable_auth(state: State, command: EnableAuth) -> Result:
 
 
 def apply_access(state: State, command: ApplyAccess) -> Result:
-    """Yields a description of each change; a repeat yields None."""
+    """Applies an access change. Returns a description of each change, or None for a repeat."""
     if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return known
     if (rejected := cannot_apply(state, command)) is not None:
@@ -269,7 +269,7 @@ def cannot_revoke(state: State, command: RevokeToken) -> Rejected | None:
 
 
 def open_session(state: State, command: OpenSession) -> Result:
-    """Adds a child of the caller's token, which expires no later than its parent."""
+    """Adds a session token that expires no later than the caller's token, which opened it."""
     tokens, token = state.access.tokens, command.token
     if (old := tokens.get(token.id)) is not None:
         same = (old.sha256, old.parent) == (token.sha256, token.parent)
@@ -299,7 +299,10 @@ def close_session(state: State, command: CloseSession) -> Result:
 
 
 def suspend_tokens(state: State) -> None:
-    """After a restore: any token in the backup may have been revoked since it was taken."""
+    """Suspends stored tokens and ends all sessions, after a restore.
+
+    Any token in the backup may have been revoked since the backup was taken.
+    """
     tokens = state.access.tokens.items()
     state.access.tokens = {
         key: replace(each, suspended=True) for key, each in tokens if not each.parent
@@ -309,7 +312,7 @@ def suspend_tokens(state: State) -> None:
 
 
 def _drop_tokens(state: State, parents: Collection[str]) -> None:
-    """Forgets the sessions of changed tokens, and tokens that have expired for good."""
+    """Deletes the sessions of the given tokens, expired sessions, and long-expired tokens."""
     tokens = state.access.tokens
     for token in list(tokens.values()):
         if token.parent in parents or (token.expire_time_ms and _is_stale(state, token)):

@@ -33,7 +33,8 @@ def apply_as(
             return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
     result = rule(state, command)
     if isinstance(result, Applied) and not result.repeated:
-        # An owner's changes count against its namespace, so they cannot evict an admin's.
+        # A namespace owner's events count against that namespace, so they cannot evict an admin's
+        # events from the access log.
         team = getattr(command, "by_owner", "")
         administrative = isinstance(command, _ADMINISTRATIVE) and not team
         ignores_needs = getattr(command, "ignore_needs", False)

@@ -1,4 +1,4 @@
-"""`pause_after_failures`: holds a job in the entry that ends its Nth failed run in a row."""
+"""`pause_after_failures`: pauses a job, and holds its runs, after N failed runs in a row."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ NOTE = "paused automatically"  # how the note of such a pause begins
 
 
 def run_ended(state: State, run: Run, streak: int) -> None:
-    """Holds the job if the run is one failure too many. The job keeps its version and its mark."""
+    """Pauses the job with a hold if its failures reach the limit. Version and mark are kept."""
     job = state.job(run.job)
     if run.state is not RunState.FAILED or job is None or holds.is_holding(state, job.name):
         return
     if needs.unmet_cause(run):
-        return  # the fault is upstream, and a hold would outlast its repair
+        return  # an upstream job is at fault, and this job would stay paused after its repair
     if 0 < job.template.pause_after_failures <= streak:
         note = f"{NOTE} after " + (
             f"{streak} failed runs in a row" if streak > 1 else "a failed run"

@@ -83,7 +83,7 @@ def after_ms(change: BulkOperation) -> int:
 
 
 def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | None:
-    """The job's active backfill or, with `over`, its newest one even if that has ended."""
+    """The job's active backfill. With `over`, its newest backfill, even one that has ended."""
     known = state.wide if over else state.wide_active
     for change in reversed(known.values()):
         if change.kind is WideKind.BACKFILL and Order.read(change.subject).job == name:
@@ -98,7 +98,7 @@ def unfinished(state: State, name: str) -> list[str]:
 
 
 def wait_note(state: State, name: str) -> str:
-    """Why the backfill of a job cannot create runs now, for people; "" if it can or is over."""
+    """A note for users if a job's active backfill is waiting for room; otherwise ""."""
     if capacity.limit_refusal(state, shares.PENDING_RUNS, name) and of_job(state, name):
         return "its backfill waits until there is room for more pending runs"
     return ""
@@ -167,7 +167,11 @@ def divide(state: State, name: str, command: BackfillRuns) -> None:
 
 
 def _divided(state: State, name: str, command: BackfillRuns) -> tuple[Range, list[Range]] | None:
-    """The ledger range that a command splits, and its parts. None if they no longer match."""
+    """Returns the ledger range that a command splits, and the parts that replace it.
+
+    Returns None if the ledger no longer has the range that the command names, or if the parts do
+    not span that range in order.
+    """
     ranges, times = state.ledger[name].ranges, command.times
     at = bisect_left(ranges, times[0], key=lambda one: one.to_ms)
     if at == len(ranges):
@@ -236,7 +240,8 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         elif order.again:
             reruns.reuse(state, change.id, old)
         elif state.schema >= 7 and checks.ended(old):
-            # It missed its start deadline and never ran. Its definition and period are outdated.
+            # The old run missed its start deadline and never ran. Replace it, because its
+            # definition and period are outdated.
             remove_run(state, old.name)
             put_run(state, changed(run, hand_retry_count=old.hand_retry_count + 1))
         elif checks.ended(old):
@@ -273,7 +278,8 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
 def waiting_runs(state: State, name: str) -> list[str]:
     """The runs of a job's backfills that wait to start or to retry, downstream runs included.
 
-    A backfill ends when its last run is created, so these may belong to several ended ones.
+    A backfill ends when its last run is created, so these runs may belong to several ended
+    backfills.
     """
     own = [rerun for rerun in state.reruns.values() if rerun.jobs[0].job == name]
     foreign = state.reruns.keys() - {rerun.id for rerun in own}

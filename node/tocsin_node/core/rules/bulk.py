@@ -1,9 +1,9 @@
 """Bulk operations: changes to many jobs or runs, applied in bounded log entries.
 
 Each has a record with its subject, planning time and progress, so a new leader can continue it. The
-leader finds the affected jobs (leader/bulk.py) and proposes one step at a time. An operation holds
-a job that it has not reached yet: that job may neither fire nor be edited on its old plan. Stored
-names and error messages call these operations "wide changes".
+leader finds the affected jobs (leader/bulk.py) and proposes one step at a time. An operation
+"holds" each affected job that it has not replanned yet: until then, the job may neither fire nor be
+edited. Stored names and error messages call these operations "wide changes".
 
 To add a kind:
 
@@ -35,9 +35,10 @@ ENDED_MAX = 100  # ended operations that are kept for status queries
 def begin(
     state: State, kind: WideKind, subject: str, *, total: int, walk: bool = False
 ) -> BulkOperation:
-    """Begins a bulk operation. The entry's time is its planning time.
+    """Begins a bulk operation. Occurrences up to the entry's time follow the old plan.
 
-    Its id is the log index, so an entry can begin only one. One with no items ends at once.
+    The operation's id is the log index, so an entry can begin only one. An operation with no items
+    ends at once.
 
     Args:
         walk: `total` may be too low, so the leader must search even if it is 0.
@@ -135,7 +136,10 @@ def _over(id_: int) -> Rejected:
 
 
 def _calendar_holds(state: State, change: BulkOperation, job: Job) -> bool:
-    """A calendar's version is the id of the operation that applies it to its jobs."""
+    """Whether a job excludes the changed calendar, and was planned with an older version of it.
+
+    A calendar's new version equals the id of the operation that replans its jobs.
+    """
     spec = job.template
     if change.subject not in spec.exclusions or job.deleted:
         return False

@@ -24,7 +24,7 @@ SUSPENDED = "scheduling is suspended for every namespace, because too many runs 
 
 
 class Share(NamedTuple):
-    """What a namespace holds of one resource. A limit or quota of 0 means none."""
+    """A namespace's usage (`held`) of one resource. A limit or quota of 0 means none."""
 
     held: int
     quota: int
@@ -33,7 +33,7 @@ class Share(NamedTuple):
 
 
 class _Column(Mapping[str, int]):
-    """One attribute of per-namespace objects. A missing namespace holds 0."""
+    """A view that maps each namespace to one attribute of its object, or 0 if it has none."""
 
     def __init__(self, objects: Mapping[str, Any], attribute: str = "held") -> None:
         self._objects, self._read = objects, attrgetter(attribute)
@@ -156,7 +156,7 @@ def held_by(state: State, resource: Resource, namespaces: Iterable[str]) -> int:
 
 
 def reserved(state: State, resource: Resource) -> int:
-    """What verified copies of arriving namespaces have yet to add to a refusing resource."""
+    """How much of a resource is set aside for namespaces that are moving into this shard."""
     return sum(
         max(0, each.amounts.get(resource.name, 0) - held_by(state, resource, each.namespaces))
         for transfer in state.transfers.incoming.values()
@@ -165,7 +165,7 @@ def reserved(state: State, resource: Resource) -> int:
 
 
 def quota(state: State, resource: Resource, namespace: str) -> int:
-    """The most that a namespace may hold, also of a resource that is not replicated; 0: none."""
+    """A namespace's quota for a resource, replicated or not; 0 means none."""
     policy = state.access.namespaces.get(namespace)
     own: int = getattr(policy, resource.quota) if policy is not None and resource.quota else 0
     if resource is not shares.JOBS:
@@ -177,7 +177,7 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
 
 
 def room(state: State, resource: Resource, namespace: str) -> int:
-    """How much the cluster's limit lets a namespace add, whatever its quota."""
+    """How much more of a resource the cluster's limit allows a namespace, ignoring its quota."""
     meter = _METERS[resource]
     limit, total = meter.limit(state), meter.total(state)
     if not limit:
@@ -204,7 +204,7 @@ def room_for_children(state: State, namespace: str) -> int:
 
 
 def counted_pending(state: State) -> int:
-    """The pending runs that count toward the ceiling.
+    """The number of pending runs that count toward `shares.ceiling`, where all firing stops.
 
     Dependent runs are never refused, so they can take one namespace past the whole limit. That
     excess must not use up the reserve of the others. `upstream_refusal` keeps it from growing.
@@ -262,7 +262,10 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
 
 
 def admits(state: State, limit: int, names: Collection[str], name: str) -> bool:
-    """Whether a job may join the dependants or subscriptions of another. Namespaces share them."""
+    """Whether there is room for a job among another job's dependants or subscriptions.
+
+    `names` are the current ones. From schema 7, namespaces share `limit` fairly (`shares.room`).
+    """
     if len(names) < limit or state.schema < 7:
         return len(names) < limit
     namespace = namespace_of(name)
@@ -282,9 +285,10 @@ def firing_room(state: State) -> int:
 
 
 def must_coalesce(state: State, namespace: str) -> bool:
-    """Whether pending runs are full, and a namespace is large or has used up its quota.
+    """Whether a namespace's new occurrences must be merged into runs that already wait.
 
-    Its jobs still fire on time, but a waiting run covers each new occurrence.
+    That is so when the limit on pending runs is reached, and the namespace has a large share of
+    them (`shares.is_large`) or has used up its quota. Its jobs still fire on time.
     """
     if len(state.waiting) < state.limits.pending_runs or state.schema < 6:
         return False
@@ -293,21 +297,22 @@ def must_coalesce(state: State, namespace: str) -> bool:
 
 
 def is_near_ceiling(state: State) -> bool:
-    """Whether half of the room between the limit on pending runs and its ceiling is used."""
+    """Whether pending runs are at least halfway from their limit to `shares.ceiling`."""
     limit = state.limits.pending_runs
     return state.schema >= 6 and 2 * len(state.waiting) >= limit + shares.ceiling(limit)
 
 
 def upstream_refusal(state: State, job: str) -> Rejected | None:
-    """Near the ceiling: why a job may not get a run, because each of its runs starts others.
+    """Rejects a new run of a job whose dependants would add to too many pending runs.
 
-    Dependent runs are never refused or coalesced, so they would stop firing for everybody.
+    Callers check this only if `is_near_ceiling`. Dependent runs are never refused or coalesced, so
+    they could otherwise reach the ceiling, which stops firing for every namespace.
     """
     if job not in state.dependants:
         return None
     if must_coalesce(state, namespace := namespace_of(job)):
         message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
-    elif _feeds_backlog(state, job):  # Its team may have no right to see which namespace.
+    elif _feeds_backlog(state, job):  # The caller may not be allowed to see which namespace.
         message = f"a job that runs after {job} is in a namespace with too many pending runs"
     else:
         return None
@@ -315,7 +320,7 @@ def upstream_refusal(state: State, job: str) -> Rejected | None:
 
 
 def _feeds_backlog(state: State, job: str) -> bool:
-    """Whether a direct or indirect dependant has unfinished runs, in a large namespace."""
+    """Whether a downstream job has unfinished runs, in a namespace with many pending runs."""
     limit, held = state.limits.pending_runs, holdings(state, shares.PENDING_RUNS)
     seen, queue = {job}, [job]
     while queue:
@@ -329,7 +334,7 @@ def _feeds_backlog(state: State, job: str) -> bool:
 
 
 def job_notes(state: State, job: Job) -> list[str]:
-    """How full limits and quotas affect a job now, for people."""
+    """Returns notes for users on how reached limits and quotas affect a job now."""
     firing = firing_note(state, job)
     if not firing and is_near_ceiling(state) and (held_back := upstream_refusal(state, job.name)):
         firing = held_back.message
@@ -373,7 +378,10 @@ def firing_note(state: State, job: Job) -> str:
 
 
 def alarms(state: State) -> Iterator[str]:
-    """One alarm for each refusing resource that is full. For evicting ones, that is normal."""
+    """Yields an alarm for each full resource that refuses additions.
+
+    Resources that evict old items raise none, because being full is normal for them.
+    """
     for resource, meter in _METERS.items():
         is_full = shares.is_full(resource, limit=meter.limit(state), total=meter.total(state))
         if is_full and resource.when_full is shares.WhenFull.REFUSE:
@@ -386,7 +394,9 @@ def alarms(state: State) -> Iterator[str]:
 def follower_alarms(
     followers: Mapping[str, Collection[str]], limit: int, label: str
 ) -> Iterator[str]:
-    """One alarm for each job or namespace whose followers are full, mostly with another team's.
+    """Yields an alarm for each job or namespace at its limit of dependants or subscriptions.
+
+    There is no alarm if its own namespace has the largest number of them.
 
     Args:
         followers: `State.dependants` or `State.subscriptions`.

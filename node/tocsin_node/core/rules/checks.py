@@ -19,7 +19,8 @@ def known_request(
     because it may already have been applied.
 
     Args:
-        name: the request's subject, to find its floor; see `Requests.floor_of`.
+        name: the job or other object that the request is about. It selects the cutoff time for old
+            requests; see `Requests.floor_of`.
     """
     if not key.id:  # an item of a batch; the batch has the id
         return None

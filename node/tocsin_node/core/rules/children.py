@@ -21,7 +21,9 @@ CHILDREN_FAILED = "children-failed"  # error kinds, which begin the reason of a 
 NO_HOSTS = "no-hosts"
 HOST_ABSENT = "host-absent"
 REASON_CHARS_MAX = 300
-COVERED_MAX = 500  # started parents of one job, beyond which no more wait for a covering child
+# If a job has more started parents than this, a parent no longer waits for the later children that
+# cover its hosts.
+COVERED_MAX = 500
 
 _SUCCEEDED, _LEASED = RunState.SUCCEEDED, RunState.LEASED
 
@@ -42,7 +44,10 @@ def grant_refusal(state: State, run: Run) -> Rejected | None:
 
 
 def excluded_by(state: State, run: Run) -> str | None:
-    """The run that has passed a child's parent, or the child on its host that it waits for."""
+    """Returns the name of the run that a child must wait for; None if there is none.
+
+    That is a run that started ahead of the child's parent, or another child on the same host.
+    """
     if (name := passed_by(state, run)) is not None:
         return name
     for other in _rivals(state, run):
@@ -56,14 +61,14 @@ def excluded_by(state: State, run: Run) -> str | None:
 
 
 def passed_by(state: State, run: Run) -> str | None:
-    """The run that a child waits for because it has passed the child's parent, if any."""
+    """The run that a child waits for because it started ahead of the child's parent, if any."""
     assert run.origin.child is not None, f"{run.name} is no child"
     parent = state.runs[run.origin.child.parent]
     return holds.passed_by(state, parent) if holds.is_passed(parent) else None
 
 
 def _rivals(state: State, run: Run) -> list[Run]:
-    """The unfinished children that may not run beside a child."""
+    """The job's other unfinished children on a child's host that may not overlap with it."""
     child = run.origin.child
     if child is None or not child.host:
         return []
@@ -77,7 +82,7 @@ def _rivals(state: State, run: Run) -> list[Run]:
 
 
 def same_split(one: JobSpec, other: JobSpec) -> bool:
-    """Whether the children of a run of one definition mean the same under the other."""
+    """Whether two definitions divide a run into the same parts, or both into hosts."""
     if one.fan_out is None or other.fan_out is None:
         return False
     return (one.fan_out.count, one.fan_out.names) == (other.fan_out.count, other.fan_out.names)
@@ -123,16 +128,16 @@ def with_covered(family: Family, index: int) -> Family:
 
 
 def _without_covered(family: Family) -> Family:
-    """Counts the hosts whose covering child has not ended as cancelled."""
+    """Stops waiting for later children to cover hosts, and counts those hosts as cancelled."""
     count = covered_count(family)
     problem = family.problem or ("coalesced into a later run" if count else "")
     return replace(family, covered=b"", cancelled=family.cancelled + count, problem=problem)
 
 
 def counted(state: State, run: Run) -> Iterator[Run]:
-    """The parents that the end of a child changes or ends. Store each before taking the next.
+    """Yields the updated parents after a child ends. Store each before taking the next.
 
-    They are the earlier parents whose time the child covers on its host, and then its own.
+    First come the earlier parents whose occurrences the child covered on its host, then its own.
     """
     child = run.origin.child
     assert child is not None, f"{run.name} is no child"
@@ -152,7 +157,10 @@ def counted(state: State, run: Run) -> Iterator[Run]:
 
 
 def _covered_parents(state: State, run: Run, host: str) -> Iterator[Run]:
-    """Passes a child's result on. Only its own parent fails, so one failure is reported once."""
+    """Yields the earlier parents that a child covered on its host, updated with its result.
+
+    They count a failure as a cancellation, so that only the child's own parent reports it.
+    """
     end = _SUCCEEDED if run.state is _SUCCEEDED else RunState.CANCELLED
     how = "failed" if run.state is RunState.FAILED else "was cancelled"
     times = range(run.covers_from_ms or 0, run.nominal_time_ms or 0)
@@ -182,7 +190,7 @@ def _with_result(family: Family, index: int, end: RunState, problem: str) -> Fam
 
 
 def with_family(state: State, parent: Run, family: Family) -> Run:
-    """A started parent with new counts. It ends if no child is unfinished or still to come.
+    """Returns a started parent with new counts, ended if no child is unfinished or uncreated.
 
     It also waits for the later children that cover its hosts, unless it succeeds without them.
     """
@@ -223,7 +231,7 @@ def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
 
 
 def summary(family: Family) -> str:
-    """Such as `13 of 16 parts succeeded, 1 failed`."""
+    """Describes the children's results, as in `13 of 16 parts succeeded, 1 failed`."""
     text = f"{family.succeeded} of {family.count} {'hosts' if family.hosts else 'parts'} succeeded"
     counts = (
         (family.failed, "failed"),

@@ -137,8 +137,9 @@ def _holds(after: After, ended: Run) -> bool:
 def _unused_name(state: State, job: Job, upstream: Run) -> str:
     """The name of a dependant's new run: `run_name`, with a suffix if another run could have it.
 
-    A repeated name would repeat an idempotency key, even if the earlier run was evicted. The suffix
-    avoids the log index where it can, so that a run repeated after a restore keeps its key.
+    A repeated name would repeat an idempotency key, even if the earlier run was evicted. Where
+    possible the suffix does not depend on the log index, so that a run repeated after a restore
+    keeps its key.
     """
     name = run_name(job.name, upstream)
     if state.schema < 7:
@@ -155,14 +156,14 @@ def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
     period = upstream.origin.period
     earliest_ms = upstream.create_time_ms if period is None else period.from_ms
     if job.version != job.uid and job.update_time_ms >= earliest_ms:
-        return True  # it may have followed another job with this uid until the edit
+        return True  # before the edit, the job may have followed another job with this uid
     for after in job.template.after:
         if after.job != upstream.job:
             # Jobs that one entry created share a uid, and so can jobs from different shards.
             if (other := state.jobs.get(after.job)) is not None and other.uid == upstream.uid:
                 return True
         elif after.condition is Condition.ANY and upstream.cause is Cause.BACKFILL:
-            return True  # it may have the name of a run that missed its start deadline
+            return True  # a backfill run may reuse the name of a run that missed its deadline
     return False
 
 

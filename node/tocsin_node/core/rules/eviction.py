@@ -17,10 +17,12 @@ from tocsin_node.core.store.runs import retire_run, shelve_runs
 from tocsin_node.core.store.shelves import Shelves
 from tocsin_node.core.store.state import State
 
-OUTPUTS_DROPPED_MAX = 500  # per entry, beyond as many as the runs that the entry changes
-# Per entry and resource:
-SPARED_MAX = 1_000  # beyond three for each run that the entry changes
-SHELVED_MAX = 4_000  # beyond eight for each; the runs that ended in one entry are not split
+OUTPUTS_DROPPED_MAX = 500  # per entry, plus one for each run that the entry changes
+# Bounds on the work per entry and resource; store/shelves.py explains the terms.
+SPARED_MAX = 1_000  # runs to spare, plus three for each run that the entry changes
+# Runs to shelve, plus eight for each changed run. Runs that ended in the same entry are always
+# shelved together.
+SHELVED_MAX = 4_000
 
 _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
 
@@ -45,7 +47,10 @@ def evict_runs(state: State) -> None:
 
 
 def _evict_orphans(state: State) -> None:
-    """Evicts the children of evicted parents. The index's order differs after a snapshot."""
+    """Evicts the children of evicted parents.
+
+    The parents are sorted, because their order in the index differs after a snapshot is loaded.
+    """
     for parent in sorted(state.families.orphans):
         if state.run_drops_left <= 0:
             return
@@ -54,7 +59,7 @@ def _evict_orphans(state: State) -> None:
 
 
 def _in_job_order(state: State, name: str) -> str:
-    """The run of the same job that must go first; normally the run itself.
+    """The run to evict for a chosen one: that run, or one of its job that must go first.
 
     A job loses its runs in the order of their end, except that failures may outlast later runs.
     """
@@ -79,7 +84,7 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
 
 
 def has_excess_output(state: State) -> bool:
-    """Whether the next entry drops outputs. None does while a moved namespace is installed."""
+    """Whether outputs exceed their limit. Always False while a moved namespace is installed."""
     is_over = 0 < state.byte_limits.outputs < state.usage.output_bytes
     return is_over and not state.transfers.is_installing
 

@@ -1,7 +1,9 @@
-"""A pause that holds: which runs it keeps from starting, and how a trigger passes them.
+"""Holds: pauses that also keep a job's waiting runs from starting.
 
-`state.pauses` has a record only for a pause that holds or ends by itself. Callers test that it is
-not empty first, so other clusters pay nothing more.
+A run triggered during a hold is exempt, and may "pass" (start ahead of) the held runs.
+
+`state.pauses` has a record only for a pause that holds or ends by itself. Callers first test
+whether it is empty, so a cluster without such pauses does no extra work.
 """
 
 from __future__ import annotations
@@ -27,7 +29,8 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-HELD_MAX = 100  # waiting runs of a held job, from which the newest covers further ones
+# Once a held job has this many waiting runs, its newest one covers further dependent runs.
+HELD_MAX = 100
 
 
 def is_holding(state: State, job: str) -> bool:
@@ -36,7 +39,7 @@ def is_holding(state: State, job: str) -> bool:
 
 
 def is_held(state: State, run: Run) -> bool:
-    """Whether its job's pause keeps a run from starting. One triggered since then is exempt."""
+    """Whether a hold keeps a run from starting. A run triggered during the hold is exempt."""
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
         return False
@@ -70,7 +73,7 @@ def _running_children(state: State, job: str) -> int:
 
 
 def reason(state: State, job: str) -> str:
-    """Why the held runs of a job wait, for people."""
+    """Explains to users why the held runs of a job wait."""
     note, until_ms = state.jobs[job].pause_note, state.pauses[job].until_ms
     end = f"until {utc_text(until_ms)}" if until_ms else "until it is resumed"
     return f"held: job {job} is paused {end}" + (f" ({note})" if note else "")
@@ -88,7 +91,10 @@ def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
 
 
 def can_pass(state: State, own: RunIndex, run: Run) -> bool:
-    """Whether a triggered run may pass a job's active runs: all are held, and none is running."""
+    """Whether a triggered run may start ahead of its job's active runs.
+
+    It may if all of them are held and none is executing.
+    """
     if len(own.active) > HELD_MAX or not is_holding(state, run.job) or is_held(state, run):
         return False
     if own.held and (state.schema < 7 or _running_children(state, run.job)):
@@ -100,11 +106,11 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
 
 
 def make_way(state: State, own: RunIndex, run: Run) -> None:
-    """Sets aside the active runs that a run is about to pass.
+    """Sets aside a job's held active runs, so that a triggered run can start ahead of them.
 
-    A retry moves to PENDING, with its attempts unchanged. A started parent stays active and is
-    marked as passed, so that its children wait for the run. Apart from passed parents, an active
-    run that allows no overlap must be the only active run of its job.
+    A run that waits for a retry moves to PENDING, with its attempts unchanged. A started parent
+    stays active and is marked as passed, so that its children wait for the run. Apart from passed
+    parents, an active run that allows no overlap must be the only active run of its job.
     """
     if can_pass(state, own, run):
         for name in sorted(own.active):
@@ -118,7 +124,7 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
 
 
 def may_overlap(run: Run) -> bool:
-    """With `each_host` the overlap policy applies on each host, and not to parents."""
+    """Whether a run allows overlap. `each_host` parents do: their policy applies per host."""
     return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
 
 
@@ -142,7 +148,7 @@ def passed_by(state: State, parent: Run) -> str | None:
 
 
 def cover(state: State, job: Job, new: Run) -> bool:
-    """Lets the newest held run stand for a new dependent run, if the job holds enough already.
+    """Merges a new dependent run into the newest held run, once `HELD_MAX` runs are waiting.
 
     The covering run takes over the newer upstream run, and spans the periods of both. If this
     returns False, the caller must store `new`.

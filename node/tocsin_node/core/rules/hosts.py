@@ -1,4 +1,4 @@
-"""The roster of hosts, and the times that a host has missed."""
+"""The roster of hosts, and the occurrences that each host has missed."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def cannot_join(state: State, command: JoinHost) -> Rejected | None:
 
 
 def full_queues(state: State) -> Iterator[str]:
-    """An alarm for each queue that accepts no further host."""
+    """Yields an alarm for each queue that accepts no further host."""
     if len(state.roster.hosts) >= CHILDREN_MAX:
         for queue in sorted(
             q for q, own in state.roster.by_queue.items() if len(own) >= CHILDREN_MAX
@@ -105,7 +105,7 @@ def named(state: State, name: str, queue: str) -> list[Host]:
 def matching(
     state: State, queue: str, labels: tuple[tuple[str, str], ...], joined_by_ms: int
 ) -> tuple[str, ...]:
-    """The sorted names of the hosts that have these labels."""
+    """The sorted names of a queue's hosts that have these labels and joined by a given time."""
     wanted = frozenset(labels)
     return tuple(
         sorted(
@@ -117,7 +117,7 @@ def matching(
 
 
 def still_selected(state: State, names: Iterable[str], old: JobSpec, new: JobSpec) -> bool:
-    """Whether a new definition selects these hosts of an old one, unless they left the roster."""
+    """Whether a new definition selects all these hosts, ignoring any that left the roster."""
     assert old.fan_out is not None, "only a job with children selects hosts"
     assert new.fan_out is not None, "only a job with children selects hosts"
     if (old.queue, old.fan_out.labels) == (new.queue, new.fan_out.labels):
@@ -139,7 +139,7 @@ def jitter_ms(job: str, host: str, window_ms: int) -> int:
 
 
 def child_origin(state: State, parent: Run, host: Host, origin: Origin) -> Origin:
-    """Gives a scheduled child its host's jitter, and the times that its host has missed."""
+    """Adds to a scheduled child's origin its host's jitter and missed occurrences."""
     fan_out = parent.template.fan_out
     if fan_out is None or origin.child is None or not origin.child.on_schedule:
         return origin
@@ -166,7 +166,7 @@ def is_on_schedule(run: Run) -> bool:
 
 
 def heir_of(state: State, run: Run) -> Run | None:
-    """The next scheduled child of the same job on a child's host that has never started."""
+    """The job's next scheduled child on the same host, among those that have never started."""
     assert run.origin.child is not None, f"{run.name} is no child"
     lane = state.families.lanes[run.job, run.origin.child.host]
     later = [
@@ -176,12 +176,16 @@ def heir_of(state: State, run: Run) -> Run | None:
         and not other.last_token
         and (other.nominal_time_ms or 0) > (run.nominal_time_ms or 0)
     ]
-    # The scheduled children in a lane have distinct nominal times, so its order does not matter.
+    # A job's scheduled children on one host have distinct nominal times, so the order of `lane`
+    # does not matter.
     return min(later, key=lambda other: other.nominal_time_ms or 0, default=None)
 
 
 def hand_over(state: State, run: Run) -> None:
-    """Leaves the times of a child that is about to end to the next child on its host."""
+    """Makes the next child on a host cover the occurrences of a child that is about to end.
+
+    If there is no next child yet, they are stored in the roster as missed by that host.
+    """
     child = run.origin.child
     if child is None or not child.on_schedule:
         return

@@ -56,9 +56,9 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 CREATED, CHANGED, UNCHANGED = "+", "~", "="  # outcomes of a job in a batch
-CREATED_PAUSED = "created paused"  # the note of such a pause
+CREATED_PAUSED = "created paused"  # the pause note of a job with `start_paused`
 DELETED = "its job was deleted"
-DELETED_RUNS_MAX = 100  # cancelled by the deletion itself; the leader cancels the rest
+DELETED_RUNS_MAX = 100  # runs that the deletion itself cancels; the leader cancels the rest
 
 
 def create_job(state: State, command: CreateJob) -> Result:
@@ -175,7 +175,8 @@ def apply_jobs(state: State, command: ApplyJobs) -> Result:
     results = tuple(
         item if isinstance(item, str) else _apply_job(state, item) for item in command.items
     )
-    # An earlier item can make a later one wait, by taking the last job out of a closed queue.
+    # An item can be rejected as "retry later" if an earlier item took its namespace's last job out
+    # of a closed queue. The request id is then not stored, so that a retry is applied.
     if not any(getattr(each, "reason", None) is Reason.NAMESPACE_MOVING for each in results):
         checks.remember(state, command.request, outcomes(results))
     return Applied(results)

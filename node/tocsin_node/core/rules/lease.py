@@ -29,7 +29,7 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
-RELEASES_MAX = 3  # after this many, a returned assignment uses an attempt
+RELEASES_MAX = 3  # after this many unstarted returns of a run, each further one uses an attempt
 RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest wait that a handler can ask for
 ATTEMPTS_KEPT = 20  # finished attempts in a run's record
 REFUSED_KEPT = 5  # refused reports in a run's record
@@ -81,8 +81,9 @@ def excluded_by(state: State, run: Run) -> str | None:
     own, overlaps = state.run_indexes[run.job], holds.may_overlap(run)
     if run.name in own.active:
         return None
-    # An active run that allows no overlap is the only one, unless a parent was passed during a
-    # hold. Only a job with several versions and few active runs can mix the policies that way.
+    # An active run that allows no overlap is the only one, unless a triggered run started ahead of
+    # a parent during a hold. Only a job with several versions and few active runs can have active
+    # runs with different overlap policies that way.
     may_mix = own.outdated and state.families.started
     if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
         return None
@@ -95,8 +96,8 @@ def excluded_by(state: State, run: Run) -> str | None:
 def deadline_ms(state: State, run: Run) -> int | None:
     """The start deadline of a run that has never started; None if none applies.
 
-    It counts from the due time of the newest occurrence that the run covers, or from its release if
-    it has needs. Manual retries and backfills have none.
+    It counts from the due time of the newest occurrence that the run covers, or, if the run has
+    needs, from when they were met. Manual retries and backfills have none.
     """
     after_ms = run.template.start_deadline_ms
     if after_ms is None or run.state is not RunState.PENDING:

@@ -44,7 +44,8 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     """
     spec = run.template
     found: Applicable = ()
-    exclusive = state.alone_index == state.index  # possibly under a limit that is gone by now
+    # This entry has already granted a run under a limit of one, which may have been removed since.
+    exclusive = state.alone_index == state.index
     if state.gates or exclusive:
         for counter in state.queue_leases.peek(spec.queue), own.namespace:
             if (gate := counter.gate) is None:
@@ -71,7 +72,7 @@ def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
 
 
 def explain(state: State, run: Run, *, now_ms: int) -> str:
-    """Which limit keeps a run waiting, for people; "" when none does."""
+    """Explains to users which limit keeps a run waiting; "" if none does."""
     found = _first_limit(applicable(state, state.index_for(run), run), now_ms)
     return "" if found is None else found[1]
 
@@ -121,7 +122,11 @@ def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
 
 
 def spend(state: State, scopes: Applicable) -> Rejected | None:
-    """Charges a grant to its scopes, unless it would share its token under a limit of one."""
+    """Charges a grant to its scopes' rates, or rejects it to keep fencing tokens distinct.
+
+    Grants in one entry share a token, so a scope with a concurrency limit of one allows only one
+    grant per entry.
+    """
     index = state.index
     for counter, most in scopes:
         if counter.alone_index == index or (most == 1 and counter.granted_index == index):
@@ -141,7 +146,7 @@ def spend(state: State, scopes: Applicable) -> Rejected | None:
 
 
 def words(scope: Scope) -> str:
-    """A scope for people: `queue batch`, `concurrency key eu of namespace billing`."""
+    """Names a scope in messages: `queue batch`, `concurrency key eu of namespace billing`."""
     kind, name = scope
     if kind is ScopeKind.KEY:
         namespace, _, key = name.partition("/")

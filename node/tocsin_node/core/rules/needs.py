@@ -17,11 +17,11 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 UNMET = "upstream-unmet"  # the error kind, which begins the reason of such a run
-_CLOCK_CHANGE_MS = 3 * 3_600_000  # by which an offset in days may differ from its length
+_CLOCK_CHANGE_MS = 3 * 3_600_000  # how much a clock change can lengthen an offset in days
 
 
 def timeout_ms(state: State, run: Run) -> int:
-    """When a waiting run fails: counted from the newest time that it covers, or from its retry."""
+    """When a run's wait for its needs times out, counted from its newest occurrence or retry."""
     origin = run.origin
     due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
     spec = state.jobs[run.job].template
@@ -36,7 +36,7 @@ def unmet_cause(run: Run) -> str:
 
 
 def released(state: State, run: Run) -> Run:
-    """The run, free to start for the times that it covers now."""
+    """Returns the run with its needs marked as met for all the times that it covers now."""
     return changed(
         run,
         released_to_ms=run.covers_to_ms,
@@ -46,7 +46,7 @@ def released(state: State, run: Run) -> Run:
 
 
 def release_runs(state: State, command: ReleaseRuns) -> Result:
-    """Yields the names of the runs that it released."""
+    """Lets runs start whose needs are met, and returns the names of those it released."""
     if any(_has_changed(state, times, command.seen_index) for times in command.times):
         return Rejected(Reason.STALE_PLAN, "an upstream job was changed concurrently")
     done = []
@@ -96,10 +96,10 @@ def waiting_runs(state: State, job: str) -> Iterator[Run]:
 
 
 def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
-    """Whether a run may be waiting for this time of a job. It evaluates no schedule.
+    """Whether a downstream run may need this nominal time of a job. No schedule is evaluated.
 
-    The limits on pending runs let such a time run again, or the waiting runs that fill them could
-    never be released.
+    A retry or backfill of such a time is exempt from the limits on pending runs. Otherwise,
+    downstream runs that fill those limits could wait for it forever.
     """
     for name in state.needed_by.get(job, ()) if time_ms is not None else ():
         offset_ms = next(n.offset_ms for n in state.jobs[name].template.needs if n.job == job)

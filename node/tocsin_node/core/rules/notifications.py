@@ -41,7 +41,7 @@ from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # per watched job or namespace; bounds the runs of one event
 WAITING_MAX = 1_000  # unfinished runs of one subscription
-RESERVED = 100  # of those, how many ignore the limit on pending runs
+RESERVED = 100  # how many of those runs are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # of the error message in an event
 
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
@@ -118,7 +118,7 @@ def _receives(notify: Notify, kind: EventKind) -> bool:
 
 
 def report_alarms(state: State, command: ReportAlarms) -> Result:
-    """Makes an event when a kind has more alarms than before, or none any more."""
+    """Raises an event when the number of alarms of one kind grows, or drops to zero."""
     watchers = state.subscriptions.get(ALARM_WATCHERS)
     before = state.alarms.get(command.kind, Alarm(command.kind, 0, ""))
     if not watchers or command.count == before.count:
@@ -140,7 +140,8 @@ def report_alarms(state: State, command: ReportAlarms) -> Result:
 def _has_room(state: State, name: str, event: Event) -> bool:
     """Whether a subscription may get one more run.
 
-    From schema 6 it has room of its own while pending runs are full, and all of it for alerts.
+    From schema 6, its first `RESERVED` unfinished runs are exempt from the limit on pending runs,
+    and so are its runs for raised alerts and alarms. `WAITING_MAX` always applies.
     """
     own = state.run_indexes.get(name)
     unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
@@ -182,7 +183,7 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
 
 
 def _about(state: State, event: Event, run: Run | None) -> Event:
-    """Adds the time that a run works for to an event."""
+    """Adds a run's period and upstream run to an event."""
     if run is None or state.schema < 6:
         return event
     return replace(event, period=run.origin.period, upstream=run.upstream)
@@ -191,7 +192,8 @@ def _about(state: State, event: Event, run: Run | None) -> Event:
 def _event_error(state: State, message: str) -> str:
     """The part of an error message that an event stores: its first line and its last lines.
 
-    The API renders it. Rendering depends on Python's Unicode tables, so a rule must not.
+    The API formats it for display. A rule must not, because formatting depends on Python's Unicode
+    tables, which can differ between replicas.
     """
     if state.schema < 6 or len(message) <= ERROR_CHARS_MAX:
         return message[:ERROR_CHARS_MAX]
@@ -226,14 +228,14 @@ def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tup
 
 
 def _is_here(state: State, name: str) -> bool:
-    """False while a move copies, installs or removes the subscription's namespace."""
+    """Whether this shard owns a subscription; not while a move copies, installs or deletes it."""
     return not state.sharding.ownership or state.sharding.owns(namespace_of(name))
 
 
 def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:
     """Whether a subscription with `after_failures` gets a dead letter or a recovery.
 
-    One that missed the Nth failure, for example while it was paused, gets the next one.
+    A subscription that missed the Nth failure, for example while paused, gets the next failure.
     """
     reported = _identity(job) in state.reported.get(event.job, ())
     long_enough = event.streak >= notify.after_failures

@@ -43,14 +43,14 @@ _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
 USED_UP = "max_runs"  # the ledger's reason for times after the last allowed run
 REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
-QUEUE_ALL_MAX = 100  # runs of one job that wait under `queue_all`; the last one covers the rest
+QUEUE_ALL_MAX = 100  # limit on a job's waiting runs under `queue_all`; the last covers the rest
 
 
 class _Prepared(msgspec.Struct, gc=False):
     """A decision, with the values that are the same for every job it applies to."""
 
-    passed: Decision | None  # its missed or skipped times, if any
-    decision: Decision  # the rest
+    passed: Decision | None  # the part about earlier missed or skipped times, if any
+    decision: Decision  # the decision without that part
     suffix: str = ""  # of run names
     begins: tuple[Origin, RunProgress] | None = None  # None without an occurrence
     behind: bool = False  # the occurrence also covers earlier times
@@ -252,7 +252,7 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
 
 
 def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_ms: int) -> bool:
-    """Whether these decisions, applied at an instant, would cancel the job's active runs."""
+    """Whether applying these decisions at `now_ms` would cancel the job's active runs."""
     spec, own = job.template, state.run_indexes.get(job.name)
     if spec.overlap is not Overlap.CANCEL_RUNNING or own is None or job.used_up:
         return False

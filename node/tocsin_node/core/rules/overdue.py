@@ -1,8 +1,9 @@
 """`finish_within`: one event for a run that has not finished in time, or that was skipped.
 
-`state.deadlines` has a record for each unfinished run with a deadline to come. It has at most one
-more for each job, for its oldest skipped occurrence; that event also stands for those skipped
-before it is raised. The leader proposes `RaiseOverdue` when a record's time has passed.
+`state.deadlines` has a record for each unfinished run whose deadline is still ahead. Each job can
+also have one record for its oldest skipped occurrence. That record's event also covers any
+occurrences that are skipped before the event is raised. The leader proposes `RaiseOverdue` when a
+record's time has passed.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ def watch(state: State, run: Run) -> None:
 
 
 def skipped(state: State, job: Job, from_ms: int, reason: str) -> None:
-    """Sets the deadline of an occurrence that will not run, unless that is by intention."""
+    """Sets the deadline of a skipped occurrence, unless it was skipped on purpose."""
     within_ms = job.template.finish_within_ms
     if within_ms and reason in _SKIPPED_BY and job.name not in state.deadlines:
         state.put_deadline(FinishDeadline(job.name, job.name, from_ms, from_ms + within_ms, reason))
 
 
 def lapsed(state: State, run: Run, reason: str) -> None:
-    """Moves the deadline of a run that its start deadline is about to cancel to its job."""
+    """Treats the finish deadline of a run that missed its start as a skipped occurrence's."""
     if (deadline := state.deadlines.pop(run.name, None)) is not None:
         skipped(state, state.jobs[run.job], deadline.from_ms, reason)
 
@@ -49,7 +50,7 @@ def run_ended(state: State, run: Run) -> None:
 
 
 def raise_overdue(state: State, command: RaiseOverdue) -> Result:
-    """Yields the message of the event, or None if it no longer applies."""
+    """Raises an `overdue` event. Returns its message, or None if it no longer applies."""
     deadline = state.deadlines.get(command.name)
     if deadline is None:
         return Applied(repeated=True)
@@ -57,7 +58,7 @@ def raise_overdue(state: State, command: RaiseOverdue) -> Result:
         return Rejected(Reason.NOT_DUE, f"the finish deadline of {command.name} has not passed")
     del state.deadlines[command.name]
     run = state.runs.get(deadline.name)
-    # A run's end goes unnoticed while its job has no `finish_within`.
+    # The record is left behind if the run ended while its job had no `finish_within`.
     if not deadline.skipped and (run is None or checks.ended(run)):
         return Applied()
     return Applied(_raise(state, deadline))

@@ -29,7 +29,7 @@ from tocsin_node.core.store.runs import put_run, release_version, use_version
 from tocsin_node.core.store.state import State
 
 STEP = 500  # children that one command creates or cancels
-STARTED_MAX = 1_000  # parents of one job
+STARTED_MAX = 1_000  # started, unfinished parents of one job
 _ON_SCHEDULE = frozenset({Cause.SCHEDULE, Cause.MISFIRE})
 
 
@@ -44,7 +44,7 @@ def cannot_start(state: State, run: Run, now_ms: int) -> Rejected | None:
 
 
 def limit_reason(state: State, run: Run) -> str:
-    """Which limit keeps a waiting parent from starting, for people; "" if none does."""
+    """Explains to users which limit keeps a parent from starting; "" if none does."""
     own = state.run_indexes[run.job]
     if state.schema >= 7 and holds.can_pass(state, own, run):
         return ""
@@ -59,7 +59,10 @@ def limit_reason(state: State, run: Run) -> str:
 
 
 def is_crowded(state: State, job: str) -> bool:
-    """Whether a job's next parent must stay pending, so that it covers further occurrences."""
+    """Whether a job has waiting children, and its namespace has too many pending runs.
+
+    Its next parent then stays pending, so that it covers further occurrences.
+    """
     own = state.run_indexes[job].children
     if state.schema < 7 or own is None or len(own.pending) + len(own.active) == own.held:
         return False
@@ -84,7 +87,7 @@ def advance(state: State, command: AdvanceParent) -> Result:
     if parent is None or not parent.is_parent:
         return checks.no_run(command.run)
     if parent.name in state.families.orphans:
-        return Applied()  # each entry evicts some children of an earlier run of this name
+        return Applied()  # wait until the children of an earlier run of this name are evicted
     if parent.state is not RunState.LEASED:
         if (refused := cannot_start(state, parent, state.time_ms)) is not None:
             return refused
@@ -142,7 +145,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
             if host is None and (parent.hand_retry_count or state.schema < 7):
-                continue  # a retry does not require a host that has left; the result counts it
+                continue  # a retry skips a host that has left; the parent's result reports it
             host = host or Host(parent.template.queue, label, 0)  # its child fails as absent
             child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
@@ -179,9 +182,9 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
 
 
 def end_children(state: State, command: EndChildren) -> Result:
-    """Yields how many it ended. A child that has changed since the leader looked is left alone.
+    """Ends the named children that are unchanged since `seen_index`, and returns their count.
 
-    From schema 7, naming a started parent cancels the children that it has yet to create.
+    From schema 7, if a started parent is named, its uncreated children count as cancelled.
     """
     count = 0
     for name in command.runs:

@@ -15,7 +15,7 @@ from tocsin_node.core.rules import capacity, checks, needs
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-KEPT_PER_NAMESPACE = 20  # that have created all their runs
+KEPT_PER_NAMESPACE = 20  # plans kept for backfills that have created all their runs
 
 
 def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
@@ -33,7 +33,7 @@ def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
 
 
 def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int) -> Run:
-    """A new run of one occurrence. With a request id, it has a name of its own."""
+    """Returns a new run for one occurrence. A request id, if given, is added to its name."""
     origin = Origin(
         Cause.BACKFILL,
         nominal_time_ms=time_ms,
@@ -74,7 +74,7 @@ def remaining(state: State, change: int) -> list[RerunJob]:
 
 
 def room(state: State, job: str, time_ms: int, wanted: int) -> int:
-    """How many of the wanted backfill runs, from this time on, the limit on pending runs admits."""
+    """How many of `wanted` backfill runs, from `time_ms` on, the pending-run limit allows."""
     free = capacity.room(state, shares.PENDING_RUNS, namespace_of(job))
     return wanted if free >= wanted or needs.may_be_awaited(state, job, time_ms) else free
 
@@ -98,7 +98,7 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
 
 
 def reuse(state: State, change: int, run: Run) -> None:
-    """Counts a run that an earlier backfill with the same request id created as this one's.
+    """Adopts into this backfill a run that an earlier one with the same request id created.
 
     Otherwise its downstream runs would wait for a run that is never created.
     """

@@ -87,7 +87,7 @@ _BACKFILL = Cause.BACKFILL
 _FAILED = RunState.FAILED
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time
 CHECKPOINT_BYTES_MAX = 16 * 1024
-HISTORY_STEP = 2_000  # runs; the job cleaner proposes further steps
+HISTORY_STEP = 2_000  # runs of a deleted job per command; the job cleaner proposes further steps
 DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 LAPSED = "start deadline passed"
 
@@ -154,7 +154,7 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
 def _leased(
     state: State, group: Grants, run: Run, first_attempts: dict[tuple[int, int], RunProgress]
 ) -> RunProgress:
-    """A run's progress after its grant. First attempts share theirs through the cache."""
+    """Returns a run's progress after its grant. New runs share one via `first_attempts`."""
     before, duration_ms = run.stage, run.template.lease_duration_ms
     is_new = before.revision == run.origin.create_index and not (
         before.last_token or before.hand_retry_count or before.refused_count
@@ -200,10 +200,10 @@ def complete(state: State, command: Complete) -> Result:
 
 
 def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
-    """Records successes in order. Runs that shared their progress record still do."""
+    """Records successes in order. Runs that shared a progress record share the new one too."""
     results: list[Result] = []
     runs, changed_runs, previous = state.runs, state.changed_runs, None
-    # By the id of the old record, which is kept so that its id is not reused.
+    # (new, old) progress by `id(old)`. Keeping the old object stops its id from being reused.
     shared: dict[int, tuple[RunProgress, RunProgress]] = {}
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
@@ -320,7 +320,7 @@ def fail_unmet(state: State, command: FailUnmet) -> Result:
 
 
 def _close_ranges(state: State, run: Run) -> None:
-    """Makes the ledger's RUN final, once the run can no longer miss its start deadline."""
+    """Makes a run's RUN outcome in the ledger final, as it can no longer miss its deadline."""
     awaits = run.awaits_needs and run.template.start_deadline_ms is not None
     if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
         rewrite_ranges(
@@ -494,7 +494,10 @@ def cannot_retry(
 
 
 def cannot_change_definition(state: State, run: Run) -> Reason | None:
-    """Why a run cannot take its job's current definition. Once split, it keeps its parts."""
+    """Why a run cannot take its job's current definition; None if it can.
+
+    A run that was already divided into children must keep the same parts.
+    """
     spec = state.jobs[run.job].template
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
     if is_split and not children.may_take(state, run, spec):
@@ -633,13 +636,13 @@ def _count_streak(state: State, run: Run) -> int:
 
 
 def history_step(state: State, job: str) -> list[str]:
-    """The oldest runs of a deleted job, as many as one command may handle; all before schema 5."""
+    """The oldest runs of a deleted job, up to `HISTORY_STEP`; before schema 5, all of them."""
     most = HISTORY_STEP if state.schema >= 5 else None
     return list(itertools.islice(state.runs_by_job.get(job, ()), most))
 
 
 def drop_if_gone(state: State, name: str) -> None:
-    """Removes a tombstone whose runs have all ended, or one step of its history if that is long."""
+    """Removes a deleted job whose runs have all ended. A long history takes several calls."""
     job = state.jobs.get(name)
     if job is None or not job.deleted:
         return

@@ -15,11 +15,11 @@ from tocsin_node.core.rules.access import SESSION_MS, SESSIONS_PER_TOKEN_MAX
 from tocsin_node.core.store import sign_ins as stored
 from tocsin_node.core.store.state import State
 
-SWEPT_PER_SIGN_IN = 50  # of the oldest sessions, which are dropped if they have ended
+SWEPT_PER_SIGN_IN = 50  # each sign-in checks this many of the oldest sessions, and drops ended ones
 
 
 def sign_in(state: State, command: SignIn) -> Result:
-    """Yields the session. A principal at its limit loses its oldest one."""
+    """Opens a session and returns it. A principal at its limit loses an old session."""
     access, store, session = state.access, state.access.sign_ins, command.session
     old = store.active(session.id, state.time_ms)
     if old is not None and (old.sha256, old.principal) == (session.sha256, session.principal):
@@ -65,7 +65,7 @@ def sign_in(state: State, command: SignIn) -> Result:
 
 
 def end_sessions(state: State, command: EndSessions) -> Result:
-    """Yields how many active sessions ended; a repeat yields None."""
+    """Ends the matching sessions. Returns how many were active, or None for a repeat."""
     if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return known
     store, who = state.access.sign_ins, command.who

@@ -24,7 +24,7 @@ from tocsin_node.core.store.state import State
 def users(state: State, queues: Iterable[str]) -> dict[str, set[str]]:
     """By queue, the namespaces of this shard with a job or an unfinished run in it."""
     found = {queue: set(state.links.queue_jobs.get(queue, ())) for queue in queues}
-    # Only a run of a past version can be in another queue than its job.
+    # Only a run of an older job version can be in a different queue from its job.
     if found and any(past.spec.queue in found for past in state.versions.each()):
         for run in map(state.runs.__getitem__, (*state.unfinished(), *state.families.started)):
             if run.template.queue in found:
@@ -54,7 +54,7 @@ def use_refusal(state: State, namespace: str, queue: str) -> Rejected | None:
 
 
 def gate_refusal(state: State, command: c.Command) -> Rejected | None:
-    """Only home changes a queue, and it sets a limit only on one that has an anchor."""
+    """Rejects a queue change outside home, or a limit on a queue that has no anchor yet."""
     if not isinstance(command, c.SetGate | c.PauseGate | c.DeleteGate):
         return None
     if command.kind is not ScopeKind.QUEUE:
@@ -72,7 +72,7 @@ def gate_refusal(state: State, command: c.Command) -> Rejected | None:
 
 
 def gate_changed(state: State, command: c.SetGate | c.DeleteGate) -> None:
-    """A queue without a limit needs no anchor."""
+    """Drops the anchor of a queue that no longer has a limit."""
     if command.kind is ScopeKind.QUEUE and not is_limited(state, command.name):
         state.sharding.drop_anchor(command.name)
 
@@ -85,7 +85,7 @@ def anchor_all(state: State) -> None:
 
 
 def close_queue(state: State, command: c.CloseQueue) -> Result:
-    """Yields the index that `OpenQueue` must name."""
+    """Closes a queue to new namespaces. Returns the index that `OpenQueue` must name."""
     if state.sharding.shard_id != HOME:
         return not_home(command.queue)
     anchor = state.sharding.anchors.get(command.queue, Anchor(command.queue, ""))

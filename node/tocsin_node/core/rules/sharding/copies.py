@@ -152,12 +152,15 @@ def marker(state: State) -> object:
 
 
 def decode_row(table: str, data: bytes) -> Any:
-    """Raises KeyError or msgspec.DecodeError."""
+    """Decodes a record of a copied table. Raises KeyError or msgspec.DecodeError."""
     return msgspec.msgpack.decode(data, type=TABLES[table].row_type)
 
 
 def copy_rows(state: State, command: CopyRows) -> Result:
-    """Rejects rows that were chosen for another revision, so a late sender cannot undo anything."""
+    """Updates this shard's copy, unless the rows were computed for another revision of it.
+
+    That check keeps a late sender from undoing newer changes.
+    """
     copied = state.sharding.copied
     if not state.sharding.shard_id:
         return Rejected(Reason.STALE_PLAN, "only a founded shard other than home keeps a copy")

@@ -1,4 +1,4 @@
-"""Makes moves, tzdata updates, backups and the removal of a shard exclude each other, at home."""
+"""A lock in the home shard: only one move, tzdata update, backup or shard removal runs at once."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def current(state: State) -> Exclusive | None:
 
 
 def refusal(state: State) -> Rejected | None:
-    """Why no such operation can begin now."""
+    """Why no move, tzdata update, backup or shard removal can begin now; None if one can."""
     held = current(state)
     if held is None:
         return None
@@ -46,7 +46,7 @@ def placement_refusal(state: State) -> Rejected | None:
 
 
 def begin(state: State, command: BeginExclusive) -> Result:
-    """A repeat renews the record. It returns `repeated` only if the record has not lapsed."""
+    """Takes the lock, or renews it for its holder. `repeated` means that it was still held."""
     if state.sharding.shard_id or command.kind is ExclusiveKind.MOVE:
         return Rejected(Reason.SHARD_REFUSED, f"this shard cannot record a {command.kind}")
     held = current(state)
@@ -59,7 +59,7 @@ def begin(state: State, command: BeginExclusive) -> Result:
 
 
 def end(state: State, command: EndExclusive) -> Result:
-    """Returns whether the holder still had the record."""
+    """Releases the lock, and returns whether the caller still held it."""
     held = state.moves.exclusive
     if held is None or (held.kind, held.holder) != (command.kind, command.holder):
         return Applied(False)

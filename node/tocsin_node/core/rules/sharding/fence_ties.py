@@ -1,8 +1,8 @@
 """Keeps each fence in one shard, because tokens of different shards cannot be compared.
 
-With `auth:`, namespaces whose prefixes overlap share a shard, and home checks this when it grants
-a prefix or places a namespace. Without it, a fence lives with the namespace that its name starts
-with, or else at home.
+With `auth:`, namespaces whose prefixes overlap share a shard, and home checks this when it grants a
+prefix or places a namespace. Without `auth:`, a fence is stored in the shard of the namespace that
+its name starts with, or else in the home shard.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ def ties(state: State) -> Iterator[Tie]:
 
 
 def overlaps(policies: Iterable[NamespacePolicy]) -> Iterator[Tie]:
-    """Ties each namespace to the one with the shortest prefix that covers one of its own."""
+    """Yields a tie for each fence prefix that begins with another namespace's prefix.
+
+    The tie is to the namespace with the shortest such prefix.
+    """
     by_name = {each.name: each.fence_prefixes for each in policies}
     prefixes = [(prefix, name) for name, granted in by_name.items() for prefix in granted]
     if not prefixes:
@@ -93,7 +96,7 @@ def groups(found: Iterable[Tie]) -> dict[str, list[str]]:
     for first in neighbours:
         if first not in grouped:
             group = grouped[first] = [first]
-            for name in group:  # which grows meanwhile
+            for name in group:  # the loop appends to `group`
                 for other in neighbours[name]:
                     if other not in grouped:
                         grouped[other] = group
@@ -125,7 +128,7 @@ def _has_data(state: State, namespace: str) -> bool:
 
 
 def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected | None:
-    """At home, why these cannot become all of the policies."""
+    """At home, rejects a new set of policies whose fence prefixes would tie two shards."""
     after = list(overlaps(policies))
     before = groups(overlaps(state.access.namespaces.values()))
     grouped, checked = groups(after), set[str]()

@@ -1,4 +1,7 @@
-"""Leaves the time in which a move halted a namespace out of its grace periods and deadlines."""
+"""Extends a namespace's grace periods and deadlines by the time that a move stopped it.
+
+A "halt" is an interval in which a move between shards kept the namespace from starting runs.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _HALTED = (Step.QUIET, Step.SEALED)
 
 
 def excuse(state: State, namespace: str, from_ms: int) -> None:
-    """Records that a namespace was quiet or sealed from an instant until now."""
+    """Records a halt of a namespace from `from_ms` until now, merging any that it overlaps."""
     halts = list(state.transfers.halts.get(namespace, ()))
     until_ms = state.time_ms
     while halts and halts[-1][1] >= from_ms:
@@ -29,7 +32,7 @@ def excuse(state: State, namespace: str, from_ms: int) -> None:
 
 
 def _halts(state: State, name: str, now_ms: int = 0) -> tuple[Halt, ...]:
-    """Those of the namespace of a job or run, including one that has lasted until now."""
+    """Returns the halts of a job's or run's namespace, including one that is still going on."""
     departure = state.moves.departure
     if departure is None and not state.transfers.halts:
         return ()
@@ -41,13 +44,16 @@ def _halts(state: State, name: str, now_ms: int = 0) -> tuple[Halt, ...]:
 
 
 def last_end_ms(state: State, name: str) -> int:
-    """What a job or run did before this time may have happened on another shard."""
+    """When the last halt of a job's or run's namespace ended; 0 if there was none.
+
+    Anything that the job or run did before then may have happened on another shard.
+    """
     past = state.transfers.halts.get(namespace_of(name))
     return past[-1][1] if past else 0
 
 
 def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
-    """When a period ends that runs only while the namespace of a job or run is not halted."""
+    """Returns `from_ms + length_ms`, extended by the halts of a job's or run's namespace."""
     end_ms = from_ms + length_ms
     for first_ms, last_ms in _halts(state, name):
         if first_ms <= end_ms and last_ms > from_ms:
@@ -56,7 +62,7 @@ def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
 
 
 def with_grace(state: State, job: Job, now_ms: int) -> Job:
-    """The job to plan with: its misfire grace is longer by the halts that fall into it."""
+    """Returns the job for planning, with its misfire grace extended by the halts within it."""
     start_ms = plain_ms = now_ms - job.template.misfire_grace_ms
     for first_ms, last_ms in reversed(_halts(state, job.name, now_ms)):
         if last_ms >= start_ms and first_ms < now_ms:
@@ -69,7 +75,8 @@ def with_grace(state: State, job: Job, now_ms: int) -> Job:
 def causes_overlap(state: State, job: str, due_ms: int, others: Iterable[Run]) -> bool:
     """Whether an occurrence may overlap a job's other runs only because a halt delayed them.
 
-    A halt delays runs by at most its length, so this holds until that long after its end.
+    A halt delays runs by at most its length, so this can be true only until that long after the
+    halt ends.
 
     Args:
         others: the job's runs that are leased or wait for a retry.

@@ -1,4 +1,4 @@
-"""Home's record of the queues served by workers that do not know shards, and so serve only home."""
+"""Records the queues of workers that lack shard support, and so serve only the home shard."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.store.state import State
 
-RENEW_MS = DAY_MS  # a queue that is served all the time costs one entry in this period
+RENEW_MS = DAY_MS  # how often the record of a queue that is still served is renewed
 KEPT_MS = 30 * DAY_MS + RENEW_MS
 QUEUES_MAX = 10_000  # further queues are not recorded until others have expired
 BATCH_MAX = 200  # queues in one command
@@ -23,7 +23,7 @@ def old_worker_queues(state: State) -> set[str]:
 
 
 def unrecorded(state: State, queues: Iterable[str], now_ms: int) -> list[str]:
-    """Those of the queues that are due to be recorded, and for which there is room."""
+    """The given queues whose record needs renewing, or is missing and there is room for it."""
     record = state.sharding.old_workers
     has_room = len(record) < QUEUES_MAX or next(iter(record.values())) <= now_ms - KEPT_MS
     return [

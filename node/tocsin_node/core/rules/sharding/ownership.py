@@ -20,7 +20,7 @@ from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.state import State
 
 _FROZEN = (Phase.SEALED, Phase.RECEIVING)
-# A quiet namespace starts nothing, and its start deadlines stand still.
+# Commands rejected in a move's QUIET phase: no run starts, and no start deadline passes.
 _STOPPED_BY_QUIET = (c.Fire, Fires, c.Grant, Grants, c.Lapse)
 
 
@@ -47,7 +47,7 @@ def moving(namespace: str) -> Rejected:
 
 
 def command_refusal(state: State, command: c.Command) -> Rejected | None:
-    """Rejects a whole command if it touches any such namespace.
+    """Rejects a whole command if any namespace that it touches is moving or not owned here.
 
     A batch is not applied in part, so its request id is not stored and it can be sent again.
     """

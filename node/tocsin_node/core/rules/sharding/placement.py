@@ -25,7 +25,10 @@ _CREATING = (CreateJob, CreateJobs, ApplyJobs, SetCalendar, SetGate, PauseGate)
 
 
 def place_namespace(state: State, command: PlaceNamespace) -> Result:
-    """Yields the placement, which is not the wanted one if the namespace or a tie has a shard."""
+    """Assigns a namespace to a shard, and returns the placement.
+
+    It can differ from the requested shard if the namespace, or one tied to it, already has a shard.
+    """
     sharding, namespace = state.sharding, command.namespace
     if sharding.shard_id != HOME:
         message = f"only shard {HOME} can place a namespace"
@@ -69,7 +72,7 @@ def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
 
 
 def first_write_refusal(state: State, command: Command) -> Rejected | None:
-    """A write that skipped the placement must not keep a namespace at home, away from its ties."""
+    """Rejects a write that would create a namespace at home, though tied to another shard."""
     if state.sharding.shard_id != HOME or not isinstance(command, _CREATING):
         return None
     for namespace in touches.namespaces(state, command):
@@ -88,10 +91,10 @@ def first_write_refusal(state: State, command: Command) -> Rejected | None:
 
 
 def adopt_namespace(state: State, command: AdoptNamespace) -> Result:
-    """Takes a namespace that this shard has never seen. After that, only moves change it."""
+    """Makes this shard the owner of a new namespace. Only a move changes the owner later."""
     sharding, namespace = state.sharding, command.namespace
     if namespace in sharding.ownership or sharding.shard_id == HOME:
         return ownership.refusal(state, namespace) or Applied(repeated=True)
     sharding.put(Ownership(namespace, command.epoch, Phase.ACTIVE))
-    sharding.raise_index(command.epoch)  # a watch that began at home resumes by revision
+    sharding.raise_index(command.epoch)  # so that a watch begun at home can resume by revision
     return Applied()

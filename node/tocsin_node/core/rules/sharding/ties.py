@@ -20,7 +20,7 @@ from tocsin_node.core.store.state import State
 
 
 def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
-    """The namespaces, and all of this shard that must move with them.
+    """Returns the given namespaces, plus all others in this shard that must move with them.
 
     Returns:
         For each namespace, why it was added. The reason is empty for those that were given.
@@ -84,8 +84,8 @@ def shard_for(
     `PlaceNamespace` itself takes fence prefixes into account.
 
     Args:
-        upstream: the namespaces of the jobs that they run after or need.
-        queues: those that they use. The queues granted to the namespace count too.
+        upstream: the namespaces of the jobs that the new jobs run after or need.
+        queues: the queues that the new jobs use. The queues granted to the namespace count too.
     """
     used = (*queues, *state.access.policy(namespace).queues)
     hubs = (each.namespace for each in map(state.sharding.anchors.get, used) if each is not None)
@@ -130,7 +130,10 @@ def is_settled_by_writing(state: State, name: str, rejected: Rejected) -> bool:
 
 
 def batch_refusal(state: State, command: c.Command) -> Rejected | None:
-    """Rejects a whole batch if one of its jobs must wait, so that this is not its final answer."""
+    """Rejects a whole batch with a retryable error if one of its jobs must wait for a move.
+
+    Otherwise that job's temporary refusal would be stored as the request's final result.
+    """
     jobs: Iterable[tuple[str, JobSpec]] = ()
     if isinstance(command, c.ApplyJobs):
         jobs = ((item.name, item.spec) for item in command.items if not isinstance(item, str))

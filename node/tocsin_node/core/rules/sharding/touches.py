@@ -36,7 +36,7 @@ def _gate(state: State, command: c.SetGate | c.PauseGate | c.DeleteGate) -> Sequ
 
 
 def _bulk_operation(state: State, command: c.AdvanceWide) -> Sequence[str]:
-    """Its subject begins with the name of its calendar or job."""
+    """Returns the operation's subject, which begins with the name of its calendar or job."""
     change = state.wide_active.get(command.change)
     return () if change is None or change.kind is WideKind.TZDATA else [change.subject]
 
