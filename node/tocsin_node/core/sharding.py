@@ -36,13 +36,13 @@ class Phase(enum.StrEnum):
     ACTIVE = "active"
     QUIET = "quiet"  # owned, but nothing is fired or granted
     SEALED = "sealed"  # frozen while it is copied
-    RELEASED = "released"  # given to the peer for good
-    RECEIVING = "receiving"  # being copied from the peer, and not visible yet
+    RELEASED = "released"  # given permanently to the other shard of the move
+    RECEIVING = "receiving"  # being copied from another shard, and not visible yet
     ABORTED = "aborted"  # a move to this shard was given up
 
 
 class Ownership(Record, frozen=True):
-    """The highest epoch that one shard has seen for a namespace. It is never removed."""
+    """A namespace's phase on this shard, as of its newest placement or move. Never removed."""
 
     namespace: str
     epoch: int
@@ -55,4 +55,5 @@ class Anchor(Record, frozen=True):
 
     queue: str
     namespace: str  # empty: nobody uses the queue yet
-    closed_index: int = 0  # if not 0, the entry at home since which it takes no new users
+    # Home's log index at which the queue was closed to further namespaces; 0: it is open.
+    closed_index: int = 0

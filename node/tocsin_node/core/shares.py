@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 
 class WhenFull(enum.StrEnum):
-    EVICT = "evict"  # from the namespace that holds the most
-    REFUSE = "refuse"  # see `room`
+    EVICT = "evict"  # evict from the namespace that uses the most
+    REFUSE = "refuse"  # reject additions; see `room`
 
 
 @dataclass(frozen=True, eq=False)
@@ -107,9 +107,10 @@ BULK_OPERATIONS = Resource("bulk_operations", "bulk operations", _REFUSE, replic
 
 
 def room(*, limit: int, total: int, held: int) -> int:
-    """How much a namespace may add to a refusing resource.
+    """How much a namespace may add to a resource that rejects additions when it is full.
 
-    Anybody may fill the limit. Beyond it, only namespaces that hold less than a tenth may add.
+    Any namespace may add up to the limit. Beyond it, up to `ceiling`, only namespaces that use less
+    than a tenth of the limit may add.
 
     Args:
         total: the usage of all namespaces.
@@ -119,7 +120,10 @@ def room(*, limit: int, total: int, held: int) -> int:
 
 
 def step_room(*, limit: int, total: int, held: int) -> int:
-    """As `room`, for many items at once. Beyond the limit, a namespace grows only to a tenth."""
+    """Like `room`, for adding many items at once.
+
+    Beyond the limit, a namespace may grow only until it uses a tenth of the limit.
+    """
     to_tenth = -(-limit // 10) - held
     return max(0, limit - total, min(to_tenth, ceiling(limit) - total))
 
@@ -143,7 +147,10 @@ def largest(held: Mapping[str, int]) -> str:
 
 
 def is_full(resource: Resource, *, limit: int, total: int) -> bool:
-    """Bytes count as full from 98 %, because a large write fails before the limit is reached."""
+    """Whether usage has reached a limit.
+
+    A limit in bytes counts as reached from 98 %, because large writes fail before 100 %.
+    """
     return 0 < (limit - limit // 50 if resource.in_bytes else limit) <= total
 
 
@@ -175,7 +182,7 @@ class Holdings(dict[str, int]):
 
 
 class LocalLimit:
-    """A refusing resource that one process counts. A holder is a namespace or `@principal`."""
+    """A shared limit that one process enforces. A holder is a namespace or `@principal`."""
 
     def __init__(self, resource: Resource, limit: int) -> None:
         self.resource = resource
@@ -204,7 +211,7 @@ class LocalLimit:
 
 
 def named(holder: str) -> str:
-    """A holder for messages. It is a namespace, `@principal`, or a phrase such as `queue web`."""
+    """Names a holder in messages: a namespace, `@principal`, or a phrase like `queue web`."""
     if holder == "@":
         return "the group of callers that name no namespace"
     if holder.startswith("@"):

@@ -16,7 +16,7 @@ TEXT_CHARS_MAX = 1_024
 
 
 class AlarmEvents(LeaderLoop):
-    """Does nothing while no subscription asks for alarms."""
+    """Reports changes in the alarms. It does nothing while no subscription asks for them."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("alarm events")

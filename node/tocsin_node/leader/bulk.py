@@ -70,7 +70,7 @@ class BulkOperations(LeaderLoop):
         self._may_plan_zones = may_plan_zones
         self._walked = 0  # id of the operation that `_names` belongs to
         self._names: Iterator[str] = iter(())
-        self._cursor = ""  # last finished name, if it is not in the Raft log yet
+        self._cursor = ""  # last finished name, until it is recorded in the Raft log
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:

@@ -1,4 +1,4 @@
-"""Logs the cluster's byte limits: the leader's settings, or the defaults in a new cluster.
+"""Stores the cluster's byte limits: the leader's settings, or the defaults in a new cluster.
 
 A cluster created before these limits existed gets no defaults, so that an upgrade drops nothing.
 The alarm for every replicated limit that is full is registered here too.
@@ -21,7 +21,8 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20)
-# A cluster's first entry must be readable by older members, so its incarnation carries the marker.
+# An incarnation id with this suffix marks a cluster that gets the defaults. The marker is part of
+# the id because a cluster's first entry must be readable by older members.
 _GETS_DEFAULTS = "000000b5"
 
 log = logging.getLogger(__name__)
@@ -73,7 +74,7 @@ class ByteLimitKeeper(LeaderLoop):
         if replica.state.schema < SetByteLimits.schema:
             await self._wake.wait(None)
         elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
-            await replica.execute(SetByteLimits(wanted), reserved=True)  # each entry drops some
+            await replica.execute(SetByteLimits(wanted), reserved=True)  # each entry evicts outputs
         else:
             for warning in limit_warnings(replica):
                 log.warning("%s", warning)

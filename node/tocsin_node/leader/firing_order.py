@@ -2,7 +2,7 @@
 
 The jobs that come due in one second form a wave. Waves take turns, so a job never waits for the
 herd of an earlier second. Within a wave, every namespace's first job goes before any second one;
-then higher priorities go first, and namespaces take turns. A wave ends, so nothing starves.
+then higher priorities go first, and namespaces take turns. Every wave is finite, so no job starves.
 
 The order holds names and is only a hint: a name may repeat or be outdated, so the caller checks
 each against the state. It is not replicated.
@@ -19,12 +19,13 @@ from tocsin_node.runtime.gathering import GATHER_MS
 
 PRIORITIES = 10
 WAVE_TURN = 50  # jobs in one turn of a wave
-# Jittered jobs fire together at multiples of GATHER_MS in a second that has more than GATHER_ABOVE.
+# If more jittered jobs than this are due in one second, they are "gathered": they fire in batches,
+# at multiples of GATHER_MS.
 GATHER_ABOVE = 200
 
 
 class _Wave:
-    """The jobs of one second, in a lane for each namespace and priority."""
+    """The jobs due in one second, in one FIFO ("lane") for each namespace and priority."""
 
     __slots__ = ("_first", "_lanes", "_top", "_turns", "count")
 

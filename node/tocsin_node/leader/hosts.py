@@ -20,7 +20,7 @@ from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-GRACE_MS = 5_000  # without a session, as after an election, before a host is absent
+GRACE_MS = 5_000  # a host is absent after this long without a session; allows for elections
 PAUSE_MS = 50  # minimum sleep after a pass, so that a burst of changes needs only one more
 BATCH_MAX = 250
 REJOINS_MAX = 20  # per pass; all refused workers compete for the same room
@@ -101,7 +101,7 @@ class Hosts(LeaderLoop):
             session.stream.redirect()
 
     def _check_sessions(self) -> None:
-        """Makes a worker reconnect and join again, unless the roster has it as present."""
+        """Makes each worker reconnect and rejoin if the roster lacks its host as present."""
         roster = self._replica.state.roster.hosts
         for key, sessions in list(self._sessions.by_host.items()):
             host = roster.get(key)
@@ -161,7 +161,7 @@ class Hosts(LeaderLoop):
         return bool(batch)
 
     def _ends(self, host: str, lane: list[Run]) -> Iterator[tuple[Run, _End]]:
-        """The children of one job on one host that must end now, the oldest first."""
+        """Yields the children of one job on one host that must end now, and how each ends."""
         now_ms = self._replica.clock.now_ms()
         lane.sort(key=lambda run: (run.nominal_time_ms or 0, run.create_index, run.name))
         queued = []  # scheduled, due and never started
@@ -190,7 +190,10 @@ class Hosts(LeaderLoop):
         return any(session.serves(run) for session in sessions)
 
     def _absent_since_ms(self, name: str, run: Run) -> int | None:
-        """None if the host can take the run, or may be reconnecting. 0 if it has been removed."""
+        """Since when a host has been unable to take a run; 0 if it has left the roster.
+
+        Returns None if the host can take the run, or may be reconnecting.
+        """
         key = run.template.queue, name
         host = self._replica.state.roster.hosts.get(key)
         if host is None or host.absent_since_ms:

@@ -171,7 +171,11 @@ class Leadership:
         log.info("node %s serves as leader of term %d", self.node_id, term)
 
     async def _found_shard(self) -> None:
-        """Records a new shard's identity before it serves. Home has checked the members' schema."""
+        """Records a new shard's id before it serves requests.
+
+        It can enable the schema directly, because the home shard has checked that the members
+        support it.
+        """
         config = self._replica.config
         if config.shard_id != self._replica.state.sharding.shard_id:
             await self._replica.execute_many([UseSchema(FoundShard.schema)], reserved=True)

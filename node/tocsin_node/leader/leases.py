@@ -73,7 +73,9 @@ class _Live:
 class _Grant:
     """Shared tracking for the leases granted by one log entry. Times are in lease time."""
 
-    confirm_until_ms: int  # also the agenda slot of its unwatched leases, so it must not change
+    # Acknowledgement deadline. Leases that are not in `_live` are listed in the agenda under this
+    # time, so it must not change.
+    confirm_until_ms: int
     keep_until_ms: int  # the latest deadline of any of its unconfirmed leases
     received_ms: dict[str, int] = field(default_factory=dict)  # acknowledgements, by instance id
     watched: set[str] = field(default_factory=set)  # instance ids that have a lease in `_live`
@@ -201,7 +203,7 @@ class Leases(LeaderLoop):
         return self._adopt(name)
 
     def _adopt(self, name: str) -> _Live:
-        """Watches a lease whose history is unknown. Its attempt may have started, so it counts."""
+        """Tracks a lease with an unknown history as confirmed, since its attempt may have begun."""
         self._advance()
         run = self._replica.state.runs[name]
         assert run.lease is not None, f"{name} is leased without a lease"
@@ -229,7 +231,7 @@ class Leases(LeaderLoop):
         return instance_id not in grant.watched
 
     def is_overdue(self, run: str) -> bool:
-        """Whether a lease should have ended, or be watched, by now. Changes nothing."""
+        """Whether a lease is past its deadline or is not being tracked. Changes nothing."""
         live, token = self._live.get(run), self._replica.state.leases[run]
         if not self._agenda:
             return True  # lease time does not advance while the agenda is empty
@@ -324,7 +326,7 @@ class Leases(LeaderLoop):
     # -- logging elapsed time ----------------------------------------------------------------------
 
     async def _log_renewals(self) -> None:
-        """Waits for the proposal in flight, which may have the caller's renewals, then the rest."""
+        """Waits until all pending renewals are logged: those in flight, and then the rest."""
         for _ in range(2):
             if self._renewals is None:
                 if not self._renewed:

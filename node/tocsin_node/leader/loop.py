@@ -57,7 +57,7 @@ class LeaderLoop(ABC):
         self._wake.set()
 
     def revisit(self, changes: Changes) -> None:
-        """Takes up jobs and runs that the loop skipped while a move halted their namespace."""
+        """Reprocesses jobs and runs that the loop skipped while their namespace was moving."""
         self._on_changes(changes)
         self._wake.set()
 

@@ -83,7 +83,7 @@ class Needs(LeaderLoop):
             if step.runs:
                 await self._replica.execute_many(step.commands(), reserved=True)
         finally:
-            # Those that were rejected, or whose outcome is unknown, still wait.
+            # Check these runs again: they still wait if their command was rejected or lost.
             self._to_check.update(dict.fromkeys(step.runs))
         if self._to_check:
             await time_slice.pause()

@@ -1,4 +1,4 @@
-"""Starts the parents that may start, and asks for the steps that create or cancel their children.
+"""Starts parent runs, and proposes the steps that create or cancel their children.
 
 Everything follows from the replicated state, so a new leader continues where the last one stopped.
 """
@@ -23,7 +23,8 @@ COMMAND_COST = 5  # cost of one command, counted in children
 
 STARTS_MAX = parents.STEP // COMMAND_COST  # in one batch
 
-_Group = tuple[int, int]  # the job's version, and the log index of the hold that they may pass
+# The parents' job version, and the log index of the hold that they are exempt from, or 0.
+_Group = tuple[int, int]
 _Item = tuple[int, int, str]  # a time, a sequence number and a run
 
 
@@ -71,7 +72,7 @@ class Parents(LeaderLoop):
         self._waiting = _Waiting()
         self._due: dict[str, int] = {}  # by job, when its next waiting parent is due
         self._changed: dict[str, None] = {}  # jobs whose waiting parents must be checked
-        self._crowded: dict[str, None] = {}  # jobs that any entry may make room for
+        self._crowded: dict[str, None] = {}  # jobs that wait for room for pending runs
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
@@ -104,7 +105,8 @@ class Parents(LeaderLoop):
             self._waiting.add(self._replica.state, run, self._replica.clock.now_ms())
         else:
             self._waiting.remove(run.name)
-        # A child that waits for a retry no longer runs, so a trigger may pass its parent.
+        # A child that waits for a retry no longer runs, so a triggered run may start before its
+        # parent.
         if run.job in self._waiting.by_job:
             self._changed[run.job] = None
 
@@ -140,9 +142,10 @@ class Parents(LeaderLoop):
             self._changed.update(dict.fromkeys(due))
 
     def _candidates(self) -> Iterator[tuple[str, int] | None]:
-        """Parents with their step's size, or None after other work. Starts go first.
+        """Yields parents to advance, with their step's size; those to start come first.
 
-        What is yielded stays listed, last in its table, until a later pass finds nothing to do.
+        It yields None between them, so that the caller can pause. A yielded parent moves to the end
+        of its table, and stays there until a later pass finds nothing to do for it.
         """
         state = self._replica.state
         for job in list(self._crowded):
@@ -163,7 +166,7 @@ class Parents(LeaderLoop):
                 continue
             size = parents.step_size(state, run)
             if size or not (run.cancel_requested or family.created == family.count):
-                self._stepping[name] = None  # without a size, it waits for room
+                self._stepping[name] = None  # with size 0, it waits for room
             yield (name, size) if size else None
 
     def _startable(self, job: str) -> Iterator[tuple[str, int] | None]:

@@ -18,7 +18,9 @@ PAUSED_AT_ONCE = 200
 
 
 async def pause_queues(replica: Replica) -> None:
-    """Runs before the new incarnation begins, so the next leader completes an interrupted pause.
+    """Pauses every queue that a job or an unfinished run uses.
+
+    Call it before the new incarnation begins, so that the next leader finishes it if interrupted.
 
     The commands are ordinary pauses, which also work on a backup from an older release.
     """

@@ -1,6 +1,7 @@
-"""Returns a namespace to the other leader loops when a move no longer halts it.
+"""Tells the other leader loops about a namespace again when a move no longer stops it.
 
-Those loops drop the jobs and runs of a halted namespace from their own indexes.
+While a move between shards stops ("halts") a namespace, those loops drop its jobs and runs from
+their own indexes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ SCAN_STEP = 500  # names
 
 
 class Resumer(LeaderLoop):
-    """Shows `loops` every job and unfinished run of a resumed or activated namespace."""
+    """Passes `loops` every job and unfinished run of a namespace that resumes or arrives."""
 
     def __init__(self, replica: Replica, loops: Sequence[LeaderLoop]) -> None:
         super().__init__("resumer")

@@ -90,7 +90,7 @@ class Ticker(LeaderLoop):
 
     @property
     def suspended(self) -> bool:
-        """Whether due jobs wait on purpose: for room, or for an agreed time."""
+        """Whether firing is suspended, because pending runs are full or time is unknown."""
         return self._full or not self._replica.clock.is_known
 
     def _on_start(self) -> None:

@@ -19,7 +19,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 100
-HALTED_LOOK_MS = 100  # poll interval while due timers of a halted namespace hide the next one
+HALTED_LOOK_MS = 100  # poll interval while a due timer belongs to a moving namespace
 _NO_REQUEST = RequestKey("", b"")
 
 log = logging.getLogger(__name__)

@@ -35,8 +35,9 @@ from tocsin_node.core.rules import hosts
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
-PART_RUNS = 1_000  # created or cancelled by one part, unless a single command creates more
-FREE_RUNS = 4  # that any batch may create, plus one for each of its commands
+# Limit on the runs that one part of a batch creates or cancels. A single command may exceed it.
+PART_RUNS = 1_000
+FREE_RUNS = 4  # runs that a batch may create without being heavy, plus one per command
 _ENDINGS = (Complete, Expire, FailUnmet, Lapse, Release)
 _Deciding = Fire | SettleJob | UpdateJob | PauseJob | ResumeJob | ReplanJob
 _MAY_DECIDE = Fires | ApplyJobs | _Deciding
@@ -52,10 +53,11 @@ def is_heavy(state: State, batch: Batch) -> bool:
 
 
 def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRuns]:
-    """Cancellations to apply first, one per entry, where one command would cancel too many runs.
+    """Yields `CancelRuns` commands to apply first if `cancel_running` would cancel too much.
 
-    They stand even if the batch is then lost or rejected. Its occurrences are still due, and are
-    decided again under the job's misfire policy and start deadline.
+    Each goes in a log entry of its own, and stays in effect even if the batch is then lost or
+    rejected. The batch's occurrences are then still due, and are decided again under the job's
+    misfire policy and start deadline.
     """
     for one in batch:
         if _by_cancel_running(state, one) <= PART_RUNS:
@@ -131,7 +133,7 @@ def _deciding(one: Command | Group) -> Sequence[_Deciding]:
 
 
 def _by_cancel_running(state: State, one: Command | Group) -> int:
-    """An upper bound of the runs that its occurrences cancel, plus the dependants of those."""
+    """An upper bound on the runs that `cancel_running` cancels, plus their dependants' runs."""
     names = one.names if isinstance(one, Fires) else [each.name for each in _deciding(one)]
     return sum(
         len(own.active) * (1 + len(state.dependants.get(own.name, ())))
@@ -154,7 +156,7 @@ def _dependants(state: State, run: str) -> int:
 
 def _followers(state: State, run: str, *, succeeded: bool) -> int:
     job = run.rpartition("/")[0]
-    if CHILD_MARK in run:  # only its parent has followers
+    if CHILD_MARK in run:  # only a parent's end starts dependants and notifications
         if (child := state.runs.get(run)) is not None and (covered := _covered(state, child)):
             return covered + (covered + 1) * _followers(state, f"{job}/", succeeded=False)
         parent = state.runs.get(run.partition(CHILD_MARK)[0])

@@ -23,7 +23,7 @@ def is_outdated(state: State, name: str) -> bool:
 
 
 def move_runs(state: State, command: MoveRuns) -> Result:
-    """Returns how many runs were moved."""
+    """Restarts the outdated runs with their job's current definition, and returns how many."""
     key = command.request
     if (known := checks.known_request(state, key, {}, "")) is not None:
         if isinstance(known, Rejected):

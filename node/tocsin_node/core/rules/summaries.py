@@ -16,11 +16,12 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 EVENTS_MAX = 100  # in one summary
-# Further undelivered summaries are smaller, which bounds the memory that a dead receiver costs.
+# Once a subscription has more than `FULL_SUMMARIES_MAX` unfinished runs, a summary holds at most
+# `EVENTS_MAX_BEHIND` events. That bounds the memory used while its receiver is down.
 FULL_SUMMARIES_MAX = 100
 EVENTS_MAX_BEHIND = 10
 ERROR_CHARS_MAX = 200  # of each event in a summary
-_SEARCHED_MAX = 10  # runs; test runs may be newer than the newest event
+_SEARCHED_MAX = 10  # newest runs to search, because test runs carry no event
 
 
 def join(state: State, subscription: Job, event: Event) -> bool:
@@ -35,7 +36,8 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     events = run.event.events or (_brief(run.event),)
     if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
         return False
-    # It names its own run, so a sender that predates summaries still points to the events.
+    # The summary names its own run, so that a notification worker too old to know summaries still
+    # shows where to find the events.
     summary = Event(EventKind.SUMMARY, run.job, run.uid, run.name, event.index, event.time_ms)
     origin = replace(run.origin, event=replace(summary, events=(*events, _brief(event))))
     put_run(state, changed(replace(run, origin=origin), revision=state.index))
@@ -47,7 +49,7 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     run = _newest(state, subscription)
     if run is None:
         return state.time_ms
-    if run.due_time_ms > state.time_ms:  # that summary is full, and this one goes with it
+    if run.due_time_ms > state.time_ms:  # the newest summary is full, so send the new one with it
         return min(run.due_time_ms, state.time_ms + interval_ms)
     return max(state.time_ms, run.due_time_ms + interval_ms)
 

@@ -20,11 +20,11 @@ from tocsin_node.core.store.state import State
 
 TOKENS_MAX = 100  # active or suspended, per team
 STORED_TOKENS_MAX = 1_000  # including revoked and expired ones
-PRINCIPALS_MAX = 100  # in a request; above this many in all, idle ones are removed
+PRINCIPALS_MAX = 100  # per request; when a team has more in all, its idle principals are removed
 SESSIONS_PER_TOKEN_MAX = 5
 LIFETIME_MAX_MS = 90 * DAY_MS
 CLOCK_SLACK_MS = DAY_MS // 24  # a caller whose clock is ahead still gets the longest lifetime
-RECORDS_MAX = 45_000  # of the cluster's principals or tokens; the rest is kept for admins
+RECORDS_MAX = 45_000  # owners cannot add principals or tokens beyond this cluster-wide total
 
 _WORKER = "worker:"
 
@@ -58,7 +58,7 @@ class Grants:
         return any(name != team for name in self._holders.get(role.removeprefix(_WORKER), ()))
 
     def confined(self, principal: Principal) -> Principal:
-        """A team's principal loses its worker role when the queue becomes shared."""
+        """Returns a team's principal without worker roles for queues that other namespaces have."""
         team = team_of(principal.name)
         roles = tuple(role for role in principal.roles if not self.is_foreign(team, role))
         return principal if roles == principal.roles else replace(principal, roles=roles)
@@ -92,7 +92,7 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
     stored = len(added)
     usable = len(added)
     for token in access.tokens.values() if added else ():
-        if token.parent in added:  # the id of a root token, whose sessions would end
+        if token.parent in added:  # a root token has this id, and reusing it would end its sessions
             return Rejected(Reason.TOKEN_EXISTS, "a token id is in use", {"token": token.parent})
         if token.principal.startswith(f"{team}:") and not token.parent:
             stored += 1
@@ -115,12 +115,15 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
 
 
 def shortened(state: State, token: Token) -> Token:
-    """An owner's token, without the slack that is allowed for the owner's clock."""
+    """Returns an owner's token with its expiry capped at `LIFETIME_MAX_MS` from now."""
     return replace(token, expire_time_ms=min(token.expire_time_ms, state.time_ms + LIFETIME_MAX_MS))
 
 
 def idle_principals(state: State, command: ApplyAccess) -> Iterator[Principal]:
-    """Once a team has too many principals, those that are unlisted and have no usable token."""
+    """Yields the principals to remove if a command takes a team over `PRINCIPALS_MAX`.
+
+    They are those that the command does not list and that have no usable token.
+    """
     access, listed = state.access, {each.name for each in command.principals}
     if listed <= access.principals.keys():
         return

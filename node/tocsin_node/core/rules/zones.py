@@ -29,7 +29,7 @@ from tocsin_node.core.store.history import put_calendar
 from tocsin_node.core.store.state import State
 
 ZONES_MAX = 1_000  # tzdata has about 600
-RULES_MAX = 4  # of one zone
+RULES_MAX = 4  # stored versions of one zone's rules
 RULES_BYTES_MAX = 64 * 1024  # of one zone in one release
 FIXED = ("UTC", "Etc/UTC")  # zones whose rules never change
 
@@ -52,7 +52,7 @@ def with_rules(state: State, schedule: Schedule) -> Schedule:
 
 
 def bare(schedule: Schedule) -> Schedule:
-    """A schedule as its author wrote it."""
+    """Returns a schedule as its author wrote it, without its tzdata release and corrections."""
     if not schedule.rules:
         return schedule
     return replace(schedule, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="")
@@ -127,7 +127,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     changed = dict.fromkeys(command.zones)
     for calendar in list(state.calendars.values()) if changed else ():
         if calendar.spec.time_zone in changed:
-            # A new version, which its jobs receive together with the new rules.
+            # Give the calendar a new version, which its jobs receive together with the new rules.
             spec = replace(calendar.spec, rules=release)
             put_calendar(state, replace(calendar, version=state.index, spec=spec))
     total = command.total if changed else 0

@@ -123,5 +123,5 @@ class _Section(Record, frozen=True):
 
 
 def expand(values: list[_T], count: int) -> list[_T]:
-    """Expands a column that `_once` shortened."""
+    """Expands a column that was stored as a single value to `count` values."""
     return values * count if len(values) == 1 else values

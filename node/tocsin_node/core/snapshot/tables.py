@@ -138,11 +138,11 @@ class Table(NamedTuple):
     name: str
     row_type: Any
     rows: Callable[[State], Iterable[Any]]  # in an order that follows from the log
-    load: Callable[[State, Any], None]  # one row
+    load: Callable[[State, Any], None]  # loads one row
 
 
 def _shelf_table(resource: str, part: str) -> Table:
-    """The `spared` or `released` runs on the `finished` or `outputs` shelves."""
+    """Builds the section for a `Shelf`'s `spared` or `released` runs; see store/shelves.py."""
 
     def load(state: State, name: str) -> None:
         shelf = getattr(state.usage, resource)[namespace_of(name)]

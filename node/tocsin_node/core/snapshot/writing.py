@@ -32,7 +32,7 @@ from tocsin_node.core.store.state import State
 CHUNK_BYTES = 1024 * 1024  # a chunk with more is split, unless it is a single row
 CHUNK_ROWS = 500  # about 100 KB, and 0.2 ms to encode
 BLOCK_ROWS = 20 * CHUNK_ROWS  # rows copied in one step
-COPIED_AT_ONCE = 10_000  # references; 10 to 20 ns each, or up to 1 us if not cached
+COPIED_AT_ONCE = 10_000  # references per step; 10 to 20 ns each, or 1 us on a CPU cache miss
 
 _T = TypeVar("_T")
 
@@ -44,7 +44,7 @@ class Encoder:
         self._schema = schema
 
     def section(self, name: str, rows: list[Any]) -> Iterator[bytes]:
-        """Up to `CHUNK_ROWS` rows, outside a snapshot. Jobs come with their own templates."""
+        """Encodes up to `CHUNK_ROWS` rows for use outside a snapshot, jobs with templates."""
         if name == "jobs":
             templates = _Templates()
             yield from self._encode_all("templates", templates.add(rows))
@@ -193,7 +193,7 @@ class _Rows:
             yield len(block) * len(block[0])
 
     def pieces(self) -> Iterator[list[list[Any]]]:
-        """The columns of some rows at a time, in order."""
+        """Yields the rows in order, up to `CHUNK_ROWS` at a time, as one list per column."""
         while self._blocks:
             block = self._blocks.popleft()
             for start in range(0, len(block[0]), CHUNK_ROWS):
@@ -230,7 +230,7 @@ class _Templates:
         return new
 
     def columns_of(self, jobs: Sequence[Job]) -> _Jobs:
-        """The columns of some jobs, whose templates must have been added."""
+        """Converts jobs to columns. `add` must have numbered their templates."""
         numbers = self._by_id
         return _Jobs(
             [job.name for job in jobs],

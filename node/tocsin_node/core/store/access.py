@@ -29,15 +29,16 @@ class Access:
         self.run_events = EventLog()
         self.admin_evicted_sequence = 0  # of the newest evicted admin event, from schema 6
         self.last_sequence = 0
-        self.changed_index = 0  # of the last entry that may have reduced a caller's access; local
+        # The log index of the last entry that may have reduced a caller's access. Not in snapshots.
+        self.changed_index = 0
 
     def policy(self, namespace: str) -> NamespacePolicy:
-        """The stored policy, or the initial one."""
+        """A namespace's stored policy, or its default policy if none is stored."""
         queues = ("default",) if namespace == DEFAULT_NAMESPACE else ()
         return self.namespaces.get(namespace) or NamespacePolicy(namespace, queues)
 
     def withholds(self, queue: str, name: str) -> bool:
-        """Whether the namespace of a job or run lacks the grant of a queue."""
+        """Whether access control bars the namespace of a job or run from using a queue."""
         return self.enabled and queue not in self.policy(namespace_of(name)).queues
 
     def capped_priority(self, namespace: str, priority: int) -> int:

@@ -1,4 +1,4 @@
-"""A part of the access log that namespaces share: in order of sequence, evicted by namespace."""
+"""One part of the access log: events in sequence order, which can be evicted by namespace."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ Lane = tuple[str, str]  # job, host
 
 
 def holder(queue: str, principal: str) -> str:
-    """Whose share of the roster a host uses: its team's, its principal's, or else its queue's."""
+    """Who a host counts against in the roster limit: its team, principal or else its queue."""
     return team_of(principal) or (f"@{principal}" if principal else f"queue {queue}")
 
 
@@ -40,14 +40,14 @@ class Roster:
 
 
 class Families:
-    """Indexes that follow from the runs.
+    """Indexes over parent and child runs, derived from the runs.
 
     Attributes:
         children: the stored children of each parent, in order of creation.
         orphans: evicted parents whose children are still stored.
         lanes: the unfinished children of a job on a host, in no defined order.
         started: parents that have started and not ended.
-        ended: those that the current entry has ended.
+        ended: the started parents that the current entry has ended.
     """
 
     __slots__ = ("children", "ended", "lanes", "orphans", "started")
@@ -79,7 +79,7 @@ class Families:
                 del self.lanes[key]
 
     def drop(self, run: Run) -> None:
-        """Follows the eviction of a parent or a child."""
+        """Updates the indexes after a parent or a child is evicted."""
         if (child := run.origin.child) is None:
             if run.name in self.children:
                 self.orphans[run.name] = None

@@ -20,13 +20,14 @@ class LeaseCounter:
     gate: ScopeLimits | None
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
-    alone_index: int = 0  # log index of the newest grant under a limit of one
+    alone_index: int = 0  # log index of the newest grant under a concurrency limit of one
     # Namespaces only:
     waiting: int = 0  # runs in PENDING or RETRY_WAIT
     failed: int = 0  # dead letters
     finished_count: int = 0
     output_bytes: int = 0
-    is_ranked: bool = True  # if so, call `Usage.grew` after raising one of those two
+    # If True, call `Usage.grew` after raising `finished_count` or `output_bytes`.
+    is_ranked: bool = True
     has_spared: bool = False  # eviction may have spared some of its runs; see shelves.py
     references: int = 0  # from run indexes, which keep the counter alive
 
@@ -62,7 +63,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
         return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
 
     def remove_unused(self) -> None:
-        """Checks two counters for each new one, so unused ones cannot accumulate."""
+        """Removes unused counters. It checks two per new counter, so they cannot accumulate."""
         for _ in range(min(2 * self._created, len(self))):
             name = self._rotation.popleft()
             counter = self[name]

@@ -18,7 +18,7 @@ from tocsin_node.core.model import SECOND_MS, Job
 STALE_MIN = 64  # stale names that a bucket may hold without being compacted
 HEAD_STEP = 64  # most names that one step checks at the head of a bucket
 WALK_STEP = 500  # names that `jobs` checks in one step
-SECONDS_PROBED = 64  # a longer span is searched in the heap
+SECONDS_PROBED = 64  # a longer interval is searched in the heap, not second by second
 
 _due_time_ms_of = attrgetter("due_time_ms")
 
@@ -44,11 +44,11 @@ class Due:
         self._seconds: list[int] = []  # heap of bucket keys; may repeat or be stale
 
     def __bool__(self) -> bool:
-        """Whether a job may be due at any time."""
+        """Whether the index has any entry, stale or not."""
         return bool(self._buckets)
 
     def add(self, job: Job) -> None:
-        """Notes when a job is due, if it is."""
+        """Indexes a job under its due time, unless it has none or is paused or deleted."""
         due_ms = job.due_time_ms
         if due_ms is None or job.paused or job.deleted:
             return
@@ -178,7 +178,8 @@ class Due:
     def pass_over(self, count: int) -> None:
         """Skips about `count` stale names in the earliest buckets, and drops empty buckets.
 
-        Call it after jobs change, with more than their number, so that stale names never pile up.
+        Call it after jobs change, with a `count` above the number of changed jobs, so that stale
+        names never pile up.
         """
         while self._seconds and count > 0:
             second = self._seconds[0]

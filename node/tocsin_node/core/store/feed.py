@@ -21,7 +21,8 @@ class ChangeFeed:
         self._recent: list[tuple[int, tuple[str, ...]]] = []
         self._count = 0
         self._floor = 0
-        self.dropped_revision = 0  # newest of any dropped run; an older watch may miss that run
+        # The highest revision of any evicted run. A watch from before it may miss that run.
+        self.dropped_revision = 0
 
     def start_after(self, index: int) -> None:
         """Marks changes up to the index of a loaded snapshot as unknown."""

@@ -14,13 +14,14 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
-# Ledgers after one run, by the job's version and its shared ledger (or its anchor, without one).
+# Caches a ledger after one more run is recorded. The key is the job's version and its previous
+# ledger, or its `anchor_time_ms` if it had none.
 LedgerCache = dict[tuple[int, Ledger | int], Ledger]
 _RUN = Outcome.RUN
 
 
 def begin_ledger(state: State, name: str, floor_ms: int) -> None:
-    """Begins the ledger of a job that decides times before its creation."""
+    """Creates a new job's ledger with an early floor, to record times before its creation."""
     state.index_of(state.jobs[name]).ledger = Ledger(floor_ms, epoch=state.captures)
 
 

@@ -43,7 +43,7 @@ class Interner:
         return known
 
     def _with_shared_parts(self, spec: JobSpec) -> JobSpec:
-        """Definitions that differ still have most field values in common."""
+        """Returns an equal definition whose field values are shared with other definitions."""
         for table in (self._parts, self._labels, self._label_sets):
             if len(table) >= SHARED_MAX:
                 table.clear()

@@ -31,7 +31,11 @@ def unindex_key(state: State, job: Job) -> None:
 
 
 def _leased_runs(state: State, job: Job) -> list[str]:
-    """In no fixed order. Searches the smaller table, since any number of runs may await a retry."""
+    """Returns a job's leased runs, in no fixed order.
+
+    It scans the smaller of the job's active runs and all leases, because any number of the active
+    runs may be waiting for a retry.
+    """
     own, found = state.run_indexes.get(job.name), []
     for each in filter(None, (own, own and own.children)):
         fewer, more = sorted((each.active, state.leases.keys()), key=len)

@@ -24,11 +24,14 @@ _NOTHING: What = (Outcome.RUN, "", "", 0)
 
 
 class Ledger(msgspec.Struct, gc=False, eq=False):
-    """The fields from `from_ms` on hold the newest range. A `count` of 0 means there is none."""
+    """One job's ledger. `from_ms` and later fields hold its newest range, if `count` > 0."""
 
     floor_ms: int  # every nominal time after this one is recorded
-    spans: tuple[Span, ...] = ()  # of past versions, oldest first and contiguous
-    epoch: int = 0  # `State.captures` at its creation; a later snapshot forces a copy
+    # the times that each past version decided; oldest first, contiguous
+    spans: tuple[Span, ...] = ()
+    # `State.captures` when it was created. If a snapshot was captured since, copy it before
+    # writing.
+    epoch: int = 0
     older: tuple[Range, ...] | list[Range] = ()  # all but the newest
     from_ms: int = 0
     to_ms: int = 0
@@ -72,7 +75,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         self.outcome, self.run, self.reason, self.version = _what(newest)
 
     def stays_one_range(self, what: What) -> bool:
-        """Whether it has a single range after `add`, so that nothing can be forgotten."""
+        """Whether the ledger would have a single range after `add`, and so nothing to drop."""
         if self.older:
             return False
         return not self.count or (self.outcome, self.run, self.reason, self.version) == what

@@ -12,17 +12,19 @@ _queue_of = attrgetter("template.queue")
 
 
 class Links:
-    """Derived from the jobs. The order of its keys differs after a snapshot."""
+    """Counts derived from the jobs. The order of their keys differs after a snapshot load."""
 
     __slots__ = ("pairs", "queue_jobs")
 
     def __init__(self) -> None:
         # By queue, the number of jobs in each namespace, including deleted ones that still exist.
         self.queue_jobs: dict[str, Counter[str]] = {}
-        self.pairs = Counter[tuple[str, str]]()  # by a job's namespace and another that it names
+        # Counts of references, by the referring job's namespace and the other namespace that it
+        # names.
+        self.pairs = Counter[tuple[str, str]]()
 
     def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:
-        """Counts the queues of new jobs. `namespace` is the one that all have, if they do."""
+        """Counts the queues of new jobs. `namespace` is their common namespace, or None."""
         if namespace is not None:
             for queue, count in Counter(map(_queue_of, jobs)).items():
                 self.count_queue(queue, namespace, count)

@@ -14,8 +14,8 @@ class Moves:
 
     Attributes:
         history: the newest moves by epoch, oldest first. Only the last one can be unfinished.
-        halted: namespaces whose jobs and runs the leader loops must leave alone. It is derived,
-            and is replaced when it changes.
+        halted: namespaces that a move has stopped, whose jobs and runs the leader loops must skip.
+            It is derived, and is replaced when it changes.
     """
 
     __slots__ = ("arrival", "departure", "exclusive", "halted", "history")
@@ -28,7 +28,7 @@ class Moves:
         self.halted: frozenset[str] = frozenset()
 
     def halts(self, name: str) -> bool:
-        """Whether a namespace, or the job or run of this name, is halted."""
+        """Whether a move has halted this namespace, or the namespace of this job or run."""
         return name.partition("/")[0] in self.halted
 
     def unfinished(self) -> Move | None:

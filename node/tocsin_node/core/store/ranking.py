@@ -1,4 +1,4 @@
-"""Finds the namespace that holds the most of an evicting resource, without reading them all."""
+"""Finds the namespace that uses the most of a resource, for eviction, without a full scan."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _STALE_SPARE = 64  # outdated heap entries that are tolerated, beyond one per ho
 
 
 class Holder(abc.ABC):
-    """One namespace's part of a resource. After raising `held` above `rank`, call `grew`."""
+    """One namespace's usage. After raising `held` above `rank`, call `Ranking.grew`."""
 
     __slots__ = ("name", "rank")
 
@@ -45,7 +45,7 @@ class Ranking(dict[str, _H]):
         self._grown.pop(name, None)
 
     def largest(self) -> _H:
-        """The holder with the most, the first by name among equals. One must hold something."""
+        """The holder that uses the most; ties go by name. Some holder must have nonzero usage."""
         heap = self._heap
         if len(heap) > 2 * len(self) + _STALE_SPARE:
             heap.clear()

@@ -1,7 +1,8 @@
 """Remembers accepted requests, so that a repeated request is applied only once.
 
 A request's owner is the scope of its id. Without authentication ids have no scope, and the owner is
-the namespace of the request's subject, or "" if it has none.
+the namespace of the request's subject, or "" if it has none. An owner's "floor" is the time of its
+newest forgotten request: a request sent at or before that time cannot be recognized as a repeat.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ranking import Holder, Ranking
 from tocsin_node.core.store.shelves import front_size
 
-REQUESTS_DROPPED_MAX = 1_000  # per entry, beyond as many as the entry adds
-FLOORS_MAX = 20_000  # beyond this, the oldest floor of an owner becomes everybody's
+REQUESTS_DROPPED_MAX = 1_000  # per entry, plus one for each request that the entry adds
+FLOORS_MAX = 20_000  # beyond this, the least recently raised floor is merged into `floor_ms`
 
 _UNSCOPED = "*"  # in `floors`: the highest floor of all ids without a scope
 
@@ -42,14 +43,14 @@ class Requests(dict[str, Request]):
     def __init__(self, on_names: Callable[[Collection[str]], None]) -> None:
         keep_hashes(self)
         self.floor_ms = 0  # for every owner; see `floor_of`
-        self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, last raised last
+        self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, most recently raised last
         self.owners: Ranking[_Owner] = Ranking()
         self._drops_left = 0
         self._front: OrderedDict[str, None] = OrderedDict()  # some of the oldest ids
         self._on_names = on_names
 
     def id_of(self, key: RequestKey) -> str:
-        """The stored id of a request. One accepted before auth was enabled has no scope."""
+        """The id under which a request is stored; unscoped if accepted before auth was on."""
         if not key.scope:
             return key.id
         unscoped = self.get(key.id)
@@ -61,7 +62,7 @@ class Requests(dict[str, Request]):
         return self.get(self.id_of(key))
 
     def floor_of(self, key: RequestKey, subject: str | None) -> int:
-        """The time after which this request, if it was accepted, is still known.
+        """The floor for a request: if it was accepted after this time, it is still stored.
 
         Args:
             subject: a name with the same namespace as the request's subject, or "" if that has

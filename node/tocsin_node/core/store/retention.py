@@ -10,7 +10,7 @@ from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, RunState
 
 RESULTS_MAX = 1_000  # per job
-NAMESPACES_MAX = 100_000  # whose evictions are tracked apart
+NAMESPACES_MAX = 100_000  # namespaces whose evictions are tracked separately
 EVERY_NAMESPACE = ""
 
 _STATES = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)  # the order is stored
@@ -68,12 +68,12 @@ class Results(Record, frozen=True):
 
 
 class Retention:
-    """Replicated from schema 6.
+    """What is remembered of evicted runs. It is replicated from schema 6.
 
     Attributes:
         results: by job. A job whose occurrences all succeeded has none.
         since_index, since_ms: when a cluster that already had jobs began to record results.
-        evicted: by namespace, the highest log index at which a run ended that is now gone.
+        evicted: by namespace, the highest `end_index` of any evicted run.
     """
 
     __slots__ = ("evicted", "results", "since_index", "since_ms")

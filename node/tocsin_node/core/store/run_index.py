@@ -120,7 +120,7 @@ class Finished:
         return list(islice(buckets[buckets.first()], most)) if buckets else []
 
     def bucket_from(self, end_index: int) -> tuple[list[str], int] | None:
-        """The first runs that may have ended at or after a log index, and the index after theirs.
+        """The first bucket of runs at or after an end index, and the index where the next starts.
 
         It may include some that ended just before. None if there are no more.
         """

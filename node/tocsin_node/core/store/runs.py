@@ -196,7 +196,7 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
 
 
 def _enter_running(state: State, own: RunIndex, run: Run) -> None:
-    """A started parent is active in its job, but uses no slot of a queue, namespace or key."""
+    """Indexes a LEASED run. A parent counts against its job, but no queue, namespace or key."""
     if run.stage.lease is not None:
         enter_leased(state, own, run)
         return
@@ -276,7 +276,10 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
 
 
 def shelve_runs(state: State, before_index: int) -> int:
-    """Shelves the next runs that ended in one entry before a log index. Returns how many."""
+    """Adds the next entry's finished runs to their shelves (shelves.py); returns how many.
+
+    It adds nothing if those runs ended at or after `before_index`.
+    """
     shelves = state.usage.finished
     start_index = shelves.next_index
 
@@ -297,14 +300,14 @@ def shelve_runs(state: State, before_index: int) -> int:
 
 
 def _release(state: State, own: RunIndex, name: str) -> None:
-    """Stops sparing a run that is no longer the newest of its job."""
+    """Removes the eviction protection of a run that is no longer its job's newest."""
     for shelves in state.usage.finished, state.usage.outputs:
         shelf = shelves[own.namespace.scope[1]]
         if name in shelf.spared:
             shelf.release(name)
 
 
-# Add a run to the indexes of a state, and remove it from them.
+# By run state, the functions that add a run to its indexes (ENTER) and remove it (LEAVE).
 ENTER = {
     RunState.PENDING: enter_pending,
     RunState.LEASED: _enter_running,

@@ -31,7 +31,7 @@ class Sharding:
         return bool(self.shards)
 
     def shard(self, shard_id: int) -> Shard | None:
-        """None if it is unknown or removed."""
+        """Returns a shard's record; None if the shard is unknown or removed."""
         shard = _HOME if shard_id == HOME else self.shards.get(shard_id)
         return None if shard is None or shard.state is ShardState.REMOVED else shard
 
@@ -44,7 +44,7 @@ class Sharding:
         return [shard for shard in self.live() if shard.state is ShardState.ACTIVE]
 
     def owns(self, namespace: str) -> bool:
-        """Home also owns every namespace that has not been placed elsewhere."""
+        """Whether this shard owns a namespace. Home owns any that is not placed elsewhere."""
         record = self.ownership.get(namespace)
         if record is not None:
             return record.phase in (Phase.ACTIVE, Phase.QUIET)

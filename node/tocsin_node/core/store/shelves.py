@@ -1,11 +1,17 @@
 """The order in which a namespace's finished runs, or their outputs, are evicted.
 
-Ending a run only raises its namespace's count. While a limit is exceeded, eviction walks the
-cluster's runs in order of their end, as far as it needs to, and appends each to `fresh` on its
-namespace's shelf. It then moves failures and each job's newest run to `spared`, and takes from
-there last. A spared run moves to `released` when a newer run of its job ends.
+A "shelf" is one namespace's list of eviction candidates. It has three parts, evicted in this order:
 
-Snapshots store how far the walk has come, and the spared and released runs.
+1. `released`: runs that were spared as their job's newest, until a newer run of the job ended.
+
+2. `fresh`: runs that eviction has not examined yet, oldest first.
+
+3. `spared`: failures and each job's newest run, which eviction moves here from the other parts.
+
+Shelves are filled lazily, so ending a run only raises its namespace's count. While a limit is
+exceeded, eviction walks the cluster's runs in order of their end, as far as it needs to, and
+"shelves" each one by appending it to `fresh`. Snapshots store how far the walk has come, and the
+spared and released runs.
 """
 
 from __future__ import annotations
@@ -29,7 +35,7 @@ def front_size(count: int) -> int:
 
 
 class Shelf(Holder):
-    """The runs of one namespace. `held` is their number or output size, shelved or not."""
+    """One namespace's eviction candidates. `held` is its total usage, shelved or not."""
 
     __slots__ = ("_front", "_read", "counter", "fresh", "released", "spared")
 
@@ -39,7 +45,8 @@ class Shelf(Holder):
         self.fresh: dict[str, int] = keep_hashes({})  # end index by run, in rising order
         self.spared: OrderedDict[str, None] = OrderedDict()
         self.released: OrderedDict[str, None] = OrderedDict()
-        self._front: list[tuple[str, int]] = []  # of `fresh`, oldest last; some may have left
+        # Caches the oldest items of `fresh`, oldest last. Some may have been removed from it since.
+        self._front: list[tuple[str, int]] = []
 
     @property
     def held(self) -> int:
@@ -65,7 +72,7 @@ class Shelf(Holder):
         self.released[run] = None
 
     def oldest(self) -> str | None:
-        """The next run on the shelf that is not spared."""
+        """The next candidate for eviction: the first in `released`, or else in `fresh`."""
         if self.released:
             return next(iter(self.released))
         while self.fresh:
@@ -88,7 +95,7 @@ class Shelves(Ranking[Shelf]):
         self.next_index = 0  # replicated: runs that ended before this log index are shelved
 
     def shelve(self, runs: list[str], end_index: int) -> None:
-        """Appends all the runs that ended at the next log index that has any."""
+        """Appends to their shelves all the runs that ended at `end_index`, the walk's next stop."""
         for run in runs:
             self[run.partition("/")[0]].fresh[run] = end_index
         self.next_index = end_index + 1

@@ -13,7 +13,10 @@ SESSIONS_MAX = 100_000
 
 
 def holder(session: SignInSession) -> str:
-    """Whose share of `SESSIONS_MAX` a session uses. One binding can admit many principals."""
+    """The binding that a session counts against in `SESSIONS_MAX`.
+
+    Sessions are not counted by principal, because one binding can admit many principals.
+    """
     return f"binding {min((each.binding for each in session.bound), default='')}"
 
 
@@ -48,11 +51,11 @@ class _Branch:
 
 
 class SignIns:
-    """A session is active until it expires, or until a binding that gave it a role changes."""
+    """Bindings and sessions. A session ends when it expires or one of its bindings changes."""
 
     def __init__(self) -> None:
         self.bindings: dict[str, Binding] = {}
-        self.patterns: dict[str, None] = {}  # the names of the bindings that have one
+        self.patterns: dict[str, None] = {}  # names of bindings with a `{namespace}` pattern
         self.sessions: OrderedDict[str, SignInSession] = OrderedDict()  # by id, oldest first
         self.by_principal: dict[str, dict[str, None]] = {}  # session ids, oldest first
         self.held = Holdings()  # sessions by `holder`
@@ -74,7 +77,7 @@ class SignIns:
             self._issuers[old.issuer].remove(name, _literals(old))
 
     def candidates(self, issuer: str, claims: Claims) -> Iterator[Binding]:
-        """The bindings whose literal conditions hold. The other bindings cost no time."""
+        """Yields the bindings whose literal conditions match, without scanning the others."""
         return self._issuers.get(issuer, _Branch()).walk(claims)
 
     def put_session(self, session: SignInSession) -> None:

@@ -63,14 +63,14 @@ from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
 TERMS_MAX = 1_000  # terms that are recorded
-# Runs that one entry may evict, beyond as many as it ends. Later entries evict the rest.
+# Runs that one entry may evict, plus one for each run that it ends. Later entries evict the rest.
 RUNS_DROPPED_MAX = 500
 
 _D = TypeVar("_D")
 
 
 class _Ledgers:
-    """Ledgers by job name. A job that has decided nothing yields an empty one, not stored."""
+    """Ledgers by job name. A job with no ledger gets an empty one, which is not stored."""
 
     __slots__ = ("_indexes", "_jobs")
 
@@ -226,9 +226,12 @@ class State:
         self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
-        self.failing: dict[str, int] = {}  # watched jobs, by the index of their first dead letter
+        # Jobs with a dead letter and no success since, mapped to that dead letter's log index. Kept
+        # only while there are subscriptions.
+        self.failing: dict[str, int] = {}
         self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
-        # By job, the subscriptions with `after_failures` that have its current streak.
+        # By job, the subscriptions with `after_failures` that were notified of its current
+        # failures.
         self.reported: dict[str, tuple[str, ...]] = {}
         self.alarms: dict[str, Alarm] = {}  # by kind, while a subscription wants alarms
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
@@ -274,7 +277,7 @@ class State:
         kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
-        self.alone_index = 0  # of the entry with the newest grant under a limit of one
+        self.alone_index = 0  # log index of the newest grant under a concurrency limit of one
         self.strays: dict[str, tuple[Scope, int]] = {}  # leased runs; see keys.py
         self.feed = ChangeFeed(self.runs)
         self.due = Due(self.jobs, on_names)
@@ -283,7 +286,7 @@ class State:
 
     @property
     def log_index(self) -> int:
-        """The Raft index of the newest entry. Only this may be compared with the engine's."""
+        """The newest entry's Raft index, without the offset. Use it to compare with Raft's."""
         return self.index - self.sharding.index_offset
 
     def job(self, name: str) -> Job | None:
@@ -354,7 +357,7 @@ class State:
         return [*self.waiting, *self.leases]
 
     def used_queues(self) -> Iterator[str]:
-        """The queue of each job and unfinished run, with repeats. Safe to read in slices."""
+        """Yields each job's and unfinished run's queue. The state may change meanwhile."""
         for job in list(self.jobs.values()):
             yield job.template.queue
         for name in self.unfinished():

@@ -1,4 +1,4 @@
-"""Stores the copies of namespaces that are arriving, and the times that moves have halted."""
+"""Stores the data of namespaces that are moving in, and the periods when moves stopped them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Manifest(Record, frozen=True):
     tzdata: str
     zones: tuple[str, ...]  # in use
     sections: tuple[str, ...]
-    amounts: dict[str, int]  # by the name of a refusing resource
+    amounts: dict[str, int]  # usage by resource name, for the limits that reject additions
     gates: int
     hosts: int
     operations: tuple[int, ...]  # ids of bulk operations and reruns
@@ -34,12 +34,12 @@ class Transfer(Record, frozen=True):
     is_installing: bool = False
     piece: int = 0  # the position of the next unit to install
     offset: int = 0
-    # For bulk operations whose id is taken on this shard.
+    # Old id to new id, for arriving bulk operations whose id is already used on this shard.
     new_ids: dict[int, int] = msgspec.field(default_factory=dict)
 
 
 class Transfers:
-    """All of it is empty unless a namespace has moved, or has begun to.
+    """The state of namespace copies. It is empty unless a move has begun at some time.
 
     Attributes:
         incoming: by epoch.

@@ -123,7 +123,7 @@ class Usage:
         self.output_bytes -= size
 
     def oldest_outputs(self) -> tuple[list[str], int] | None:
-        """The runs with the oldest outputs that are not shelved, by name, and their log index."""
+        """The sorted runs with the oldest output not yet shelved, and its log index."""
         if not self._unshelved:
             return None
         end_index = self._unshelved.first()
@@ -138,7 +138,7 @@ class Usage:
         return len(self._unshelved.close(oldest[1]))
 
     def shelve_passed_outputs(self) -> None:
-        """Shelves the outputs from another shard that are older than eviction's walk has come."""
+        """Shelves newly arrived outputs that are older than `outputs.next_index`."""
         self.rank()
         next_index = self.outputs.next_index
         while self.shelve_outputs(next_index):

@@ -39,9 +39,10 @@ SECTIONS = {
     "failing": MOVED,
     "fences": MOVED,
     "finished": MOVED,
-    "gates": MOVED,  # those of queues are copied, and only the level of their rate moves
+    # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
+    "gates": MOVED,
     "halts": MOVED,
-    "hosts": MOVED,  # those of its queues; the source keeps them too
+    "hosts": MOVED,  # the hosts of the namespace's queues; the source keeps them too
     "jobs": MOVED,
     "ledger": MOVED,
     "moves": LOCAL,

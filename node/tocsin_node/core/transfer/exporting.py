@@ -1,10 +1,11 @@
 """Reads the state of sealed namespaces, in slices, as pieces of bounded size.
 
-The pieces are one stream of units, each after its length in four bytes, and then the manifest. A
-unit is a list of snapshot chunks that one entry installs together.
+Joined together, the pieces form a stream of units, each prefixed with its length in four bytes. The
+last piece is the manifest. A unit is a list of snapshot chunks that one entry installs together.
 
 Eviction continues while the export is read. Each job is therefore read at one instant, with its
-runs, ledger, versions and results. Floors and watermarks are read after what they cover.
+runs, ledger, versions and results. The markers of how much was evicted are read after the records
+that they describe.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ _AFTER_JOBS = ("failing", "reported")  # they are kept only while there are subs
 
 
 def export(state: State, namespaces: Collection[str]) -> Iterator[bytes]:
-    """The pieces of sealed namespaces. An empty value is no piece, but a chance to pause."""
+    """Yields the pieces of sealed namespaces. An empty value only lets the caller pause."""
     reader, pending = _Reader(state, namespaces), bytearray()
     for unit in reader.units():
         if unit:
@@ -103,7 +104,7 @@ def operation_namespace(operation: BulkOperation) -> str:
 
 
 def is_own_request(request: Request) -> bool:
-    """False for a change of access rules, which stays at home even in a namespace's scope."""
+    """Whether a request moves with its namespace. A change of access rules stays at home."""
     return bool(request.subject)
 
 
@@ -258,7 +259,7 @@ class _Reader:
         yield from self._section(name, found)
 
     def _requests(self) -> Iterator[bytes]:
-        """A request that names no namespace may have changed these, so it is copied too."""
+        """Exports the namespaces' requests, and unscoped ones that may have changed them."""
         requests, found = self._state.requests, list[tuple[str, Request]]()
         for name in sorted(filter(self._may_concern, requests.owners)):
             ids = list(owner.ids) if (owner := requests.owners.get(name)) is not None else []

@@ -20,7 +20,7 @@ from tocsin_node.core.store.transfers import Manifest, Transfer
 from tocsin_node.core.transfer.exporting import LENGTH_BYTES
 from tocsin_node.core.transfer.purging import remove_some
 
-STEP_ROWS = 2_000  # a step ends with the unit that reaches one of these
+STEP_ROWS = 2_000  # a step ends once it has installed this many rows or bytes
 STEP_BYTES = 512 * 1024
 
 # Installs the decoded rows of a section, given its name.
@@ -59,7 +59,7 @@ def install_step(state: State, epoch: int) -> bool:
         state.transfers.put(transfer)
         return False
     state.transfers.drop(epoch)
-    state.feed.forget(state.index)  # it does not list the arrived runs by their revisions
+    state.feed.forget(state.index)  # the feed does not list the arrived runs by revision
     return True
 
 
@@ -78,14 +78,18 @@ def _take(state: State, transfer: Transfer, size: int) -> tuple[bytes, Transfer]
 
 
 def _install(state: State, transfer: Transfer, chunk: bytes) -> int:
-    """Returns the number of rows."""
+    """Installs one chunk, and returns its number of rows."""
     name, rows = snapshot.decode_section(chunk, _ROW_TYPES)
     INSTALLERS[name](state, transfer, name, rows)
     return len(rows if isinstance(rows, list) else msgspec.structs.astuple(rows)[0])
 
 
 def _new_ids(state: State, manifest: Manifest) -> dict[int, int]:
-    """Ids are log indexes, so two shards may use the same. A past index is never used again."""
+    """Chooses new ids for arriving bulk operations whose ids this shard already uses.
+
+    Ids are log indexes, so two shards may use the same one. The new ids are unused past indexes,
+    which no later operation can get.
+    """
     taken = {*state.wide, *state.reruns}
     arriving = frozenset(manifest.operations)
     free = (id_ for id_ in count(state.index - 1, -1) if id_ not in taken and id_ not in arriving)
@@ -127,7 +131,7 @@ def _runs(state: State, transfer: Transfer, name: str, rows: Any) -> None:
 
 
 def _finished(state: State, transfer: Transfer, name: str, rows: list[str]) -> None:
-    """Sorts the runs in among this shard's, and shelves those that eviction's walk has passed."""
+    """Merges finished runs into this shard's eviction order; see store/shelves.py."""
     snapshot.load_section(state, name, rows)
     state.finished.sort(rows, lambda run: state.runs[run].stage.end_index)
     state.usage.rank()
@@ -146,7 +150,7 @@ def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> No
 
 
 def _evicted(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
-    """A watch that resumes here must learn that the source had evicted runs."""
+    """Records the source's evictions, so that a watch that resumes here learns of them."""
     snapshot.load_section(state, name, rows)
     state.feed.dropped_revision = max(state.feed.dropped_revision, *(row[1] for row in rows))
 
@@ -159,7 +163,7 @@ def _fences(state: State, transfer: Transfer, name: str, rows: list[Any]) -> Non
 
 
 def _requests(state: State, transfer: Transfer, name: str, rows: Any) -> None:
-    """An id that this shard already has keeps its request, so a repeat is never applied again."""
+    """Adds the requests whose ids this shard lacks, so that a repeat is never applied again."""
     requests = state.requests
     for id_, request in zip(rows.id, rows.each(), strict=True):
         if id_ not in requests:
@@ -180,7 +184,7 @@ def _request_floor(state: State, transfer: Transfer, name: str, rows: list[int])
 
 
 def _queue_levels(state: State, transfer: Transfer, name: str, rows: list[ScopeLimits]) -> None:
-    """Every shard has the limits of each queue, but only the source has spent from its rate."""
+    """Takes the source's rate limit bucket levels, since only it granted in those queues."""
     for gate in rows:
         scope = gate.kind, gate.name
         if (own := state.gates.get(scope)) is not None and own.version == gate.version:

@@ -1,4 +1,4 @@
-"""Removes the data of a namespace that has left. This raises no events and is no eviction."""
+"""Deletes the data of a namespace that has moved away. It raises no events and is no eviction."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEP_RECORDS = 2_000
 
 
 def has_data(state: State, namespace: str) -> bool:
-    """Whether anything of a namespace is stored that a move would carry. Staged data is not."""
+    """Whether this shard stores any movable data of a namespace, ignoring staged copies."""
     return (
         namespace in state.jobs_by_namespace
         or namespace in state.usage.calendars
@@ -35,7 +35,7 @@ def has_data(state: State, namespace: str) -> bool:
 
 
 def purge_step(state: State, namespace: str) -> bool:
-    """Removes a bounded part. True once nothing is left, or if the data here is the current one."""
+    """Removes a bounded part of a namespace's outdated data. True when none is left."""
     record = state.sharding.ownership.get(namespace)
     if record is None or record.phase in (Phase.ACTIVE, Phase.QUIET, Phase.SEALED):
         return True
@@ -54,7 +54,8 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
     """Yields after each record that it removes. The order depends only on the replicated state."""
     if not has_data(state, namespace):
         return
-    # The watermark goes last, and keeps `has_data` true for the records that it does not test.
+    # The `evicted` entry is removed last. Until then it keeps `has_data` true, even for records
+    # that `has_data` does not check.
     state.retention.evicted.setdefault(namespace, 0)
     prefix = f"{namespace}/"
     yield from _remove_jobs(state, namespace)

@@ -20,7 +20,7 @@ from tocsin_node.core.transfer.installing import INSTALLERS
 
 
 def chain(digest: bytes, piece: bytes) -> bytes:
-    """The digest after one more piece. It is empty before the first."""
+    """Extends a running digest, which starts empty, with one more piece."""
     return hashlib.blake2b(digest + piece, digest_size=32).digest() if piece else digest
 
 
@@ -52,7 +52,8 @@ def verify(state: State, epoch: int, digest: bytes) -> Rejected | None:
 
     Returns:
         STALE_PLAN if the pieces must be sent again, and SHARD_REFUSED if the move must be aborted.
-        With the detail `schema`, it can continue once both shards use the same schema.
+        If the detail has the key `schema`, the move can continue once both shards use the same
+        schema.
     """
     transfers = state.transfers
     if is_verified(state, epoch):
@@ -85,7 +86,7 @@ def discard(state: State, epoch: int) -> None:
 
 
 def _other_schema(state: State, manifest: Manifest) -> Rejected:
-    """The detail tells the driver to try again, because both shards may be about to switch."""
+    """Rejects a copy of another schema as retryable, since both shards may be upgrading."""
     message = (
         f"shard {state.sharding.shard_id} cannot take the move: it uses schema {state.schema}, "
         f"and the source {manifest.schema}; finish the upgrade"
@@ -110,7 +111,7 @@ def _incompatible(state: State, manifest: Manifest) -> str:
 
 def _no_room(state: State, manifest: Manifest) -> str:
     for resource in RESERVED:
-        held = capacity.held_by(state, resource, manifest.namespaces)  # an unfinished purge
+        held = capacity.held_by(state, resource, manifest.namespaces)  # left by an earlier move
         added = manifest.amounts.get(resource.name, 0) - held
         share = capacity.share(state, resource, "")
         free = max(0, share.limit - share.total - capacity.reserved(state, resource))

@@ -1,7 +1,8 @@
 """Tells workers that serve several shards whether runs wait for them in this one.
 
-A backlog is reported as soon as it arises. Its end is reported only to a worker that offers credit,
-so a backlog that comes and goes does not cost a frame for every worker each time.
+A worker has a "backlog" while runs that it could take are ready. That is reported at once. The end
+of a backlog is reported only to a worker that offers free slots, so a backlog that comes and goes
+does not cost a frame for every worker each time.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Backlogs:
             table.clear()
 
     def check(self, session: Session) -> None:
-        """Queues a recheck for a session that was reported a backlog and has gained room."""
+        """Schedules a recheck of a session that was told of a backlog and has gained room."""
         self._sessions[session] = None
         self._wake()
 

@@ -25,7 +25,8 @@ class Capacity:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._reserved: dict[Scope, int] = {}  # grants in flight; of jobs, those that may overlap
+        # Grants in flight by scope. For a job, only grants of runs that allow overlap are counted.
+        self._reserved: dict[Scope, int] = {}
         self._granting: set[str] = set()  # jobs with a grant in flight
         self._refills: list[tuple[int, Scope]] = []  # heap of when empty buckets admit a run again
         self._refill_times: dict[Scope, int] = {}
@@ -66,7 +67,7 @@ class Capacity:
             yield scope
 
     def blocker(self, ticket: Ticket) -> Scope | None:
-        """The job, hold, move, concurrency key or missing queue grant that blocks a run now."""
+        """The scope to wait in if a job, hold, move, key or access rule blocks a run; or None."""
         state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
         assert own is not None, "only a run that exists can be blocked"
         if state.moves.halted and ticket.namespace in state.moves.halted:
@@ -167,20 +168,23 @@ def key_scope(namespace: str, spec: JobSpec) -> Scope:
 
 @functools.lru_cache(maxsize=1_024)
 def child_scopes(job: str) -> tuple[Scope, Scope]:
-    """Where the children of a job wait: for `max_parallel`, and for another child on their host."""
+    """The two scopes in which a job's children wait: for `max_parallel`, and for their host."""
     return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
 
 
 def passed_scope(parent: str) -> Scope:
-    """Where the children of a passed parent wait, so that they hold up no other parent's."""
+    """The scope in which children wait for a triggered run that started ahead of their parent.
+
+    Each such parent has its own, so that its children do not block those of other parents.
+    """
     return _KEY, parent + CHILD_MARK
 
 
 def _lane_scope(job: str, features: Features) -> Scope:
-    """Counts the grants in flight to a job's children on one host, which is their last feature."""
+    """The scope that counts grants in flight to a job's children on the host `features[-1]`."""
     return _KEY, job + CHILD_MARK + features[-1]
 
 
 def hold_scope(job: str) -> Scope:
-    """Where the held runs of a job wait, apart from its triggered runs. It has no limit."""
+    """The scope in which the runs of a paused job wait, separately from its triggered runs."""
     return QUEUE, f"{job}/hold"

@@ -234,7 +234,10 @@ class Dispatcher(LeaderLoop):
         return results[:asked]
 
     def _pick_ahead(self, making: Sequence[Command | Group]) -> list[Batch]:
-        """Picks grants for new runs, but only for a few: many must go in priority order."""
+        """Picks grants for the runs that a batch will create, if the batch is small.
+
+        The runs of a large batch must be dispatched in priority order instead.
+        """
         if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
             return []
         batches = self._placement.pick_ahead(self.sessions, _runs_of(making))

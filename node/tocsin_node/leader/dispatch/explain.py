@@ -70,7 +70,7 @@ def _supporting(features: Features, offering: Sequence[Session]) -> list[Session
 def from_workers(
     spec: JobSpec, features: Features, offering: Sequence[Session], *, blocked: bool
 ) -> str:
-    """The reason for a run that the state would admit, given the sessions that serve it."""
+    """Explains why a run that no rule blocks still waits, given the sessions that serve it."""
     if why := unserved(spec.queue, spec.handler, features, offering):
         return why
     taking = [session for session in _supporting(features, offering) if not session.draining]

@@ -45,7 +45,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
 BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
-SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, and at least one
+SESSION_SHARE = 64  # one turn fills 1/64 of a session's free slots, and at least one
 # With this many ready runs there is enough for every worker, and longer turns save frames.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
@@ -82,9 +82,10 @@ class Placement:
         self._delayed: list[tuple[int, Ticket]] = []  # heap by time
         # Heaps by rank. One per pool, so that a run without a free worker holds up no other.
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
-        self._passed: dict[str, dict[Scope, None]] = {}  # by job, its `passed_scope`s in `_blocked`
+        # by job, its `passed_scope` keys in `_blocked`
+        self._passed: dict[str, dict[Scope, None]] = {}
         self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
-        self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
+        self._reopening: dict[Scope, int] = {}  # skipped scopes that may have room; see `_reopen`
         self._interrupted: set[Offer] = set()  # offers whose last search ran out of skips or time
         self._regrouping = False
         self._caps: dict[str, int] = {}  # priority cap, by namespace
@@ -131,7 +132,7 @@ class Placement:
             ticket.features = features.required_by(run)
             tickets[name] = ticket
             if spec.needs and run.awaits_needs:
-                del tickets[name]  # its release changes the run, which places it again
+                del tickets[name]  # it is placed again once its needs are met
             elif not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
             elif spec.start_deadline_ms is not None and rules.past_deadline(
@@ -174,7 +175,7 @@ class Placement:
             self._passed.setdefault(ticket.job, {})[scope] = None
 
     def leases_ended(self, ended: Iterable[tuple[str, JobSpec]]) -> None:
-        """Rechecks the limits that runs, given with their definitions, counted against."""
+        """Rechecks the limits that these runs counted against while they were leased."""
         closed = self.ready.closed
         for name, spec in ended if closed or self._blocked else ():
             self._free(name.rpartition("/")[0], spec)
@@ -196,7 +197,7 @@ class Placement:
             self._recheck((hold_scope(name), *child_scopes(name)))
 
     def read_caps(self, namespaces: Iterable[str]) -> None:
-        """Follows the priority caps of namespaces, also for runs that already wait."""
+        """Rereads the priority caps of namespaces. A changed cap also applies to waiting runs."""
         for namespace in namespaces:
             cap = self._replica.state.access.policy(namespace).max_priority
             if cap != self._caps.pop(namespace, None) and self._tickets:
@@ -295,9 +296,10 @@ class Placement:
         return 1 if exclusive else self.capacity.room_for(ticket, scope)
 
     def _reopen(self, scope: Scope) -> None:
-        """Reopens no more ready queues than a scope has room for: the rest would be parked again.
+        """Resumes dispatch from as many of a scope's skipped ready queues as it has room for.
 
-        Their workers may be busy, so the number doubles in each pass that leaves room unused.
+        Any more would only be skipped again. The workers of the reopened queues may be busy, so the
+        number doubles in each pass that leaves room unused.
         """
         before = self._reopening.pop(scope)
         if room := self.capacity.room(scope):
@@ -377,7 +379,7 @@ class Placement:
         capacity, count, size_bytes = self.capacity, 0, 0
         for ticket in tickets:
             if (scope := capacity.blocker(ticket)) is not None:
-                self._free(ticket.job, ticket.spec)  # it may have been admitted by its other scope
+                self._free(ticket.job, ticket.spec)  # its job or key may have room for another run
                 self._block(ticket, scope)
                 continue
             ticket.place = GRANTING

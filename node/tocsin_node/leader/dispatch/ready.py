@@ -31,8 +31,8 @@ from tocsin_node.leader.dispatch.features import Features
 AGING_MS = 60_000  # waiting that is worth one priority level
 SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it yields
 GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs are ready
-# The end of a turn outdates a heap key in each ready queue of the namespace. Turns are long enough
-# to spread that cost to this many corrections per run.
+# When a namespace's turn ends, one heap key per ready queue of that namespace becomes outdated.
+# Turns are made long enough that this costs about this many key corrections per run.
 CORRECTIONS_PER_RUN = 4
 SEQUENCE_MIN = 8  # heap size from which in-order tickets go to `ReadyQueue.sequence`
 FIRST_TURNS = 2**24  # turn numbers that are reserved for the first turns of namespaces
@@ -84,7 +84,7 @@ class Offer:
     notified: dict[_Level, None] = field(default_factory=dict)  # levels that need a new item
 
 
-# The offers, the queue if it has limits, and the key if no offer serves it.
+# Identifies a pool: its offers, its queue if that has limits, and its key if no offer serves it.
 _Signature = tuple[frozenset[Offer], Scope | None, Key | None]
 
 
@@ -93,7 +93,7 @@ class Pool:
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
     levels: dict[int, _Level] = field(default_factory=dict)
-    unserved: list[Ticket] = field(default_factory=list)  # without offers no order is needed
+    unserved: list[Ticket] = field(default_factory=list)  # tickets that no worker serves
 
     @property
     def offers(self) -> frozenset[Offer]:
@@ -106,7 +106,8 @@ class _Level:
     limited_queue: Scope | None
     watchers: list[Offer]  # offers not notified since they last read this level
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
-    turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)  # heap, without parked ones
+    # Heap of the ready queues, except those that are "parked" because their namespace has no room.
+    turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)
 
 
 @dataclass(slots=True, eq=False)
@@ -359,8 +360,8 @@ class ReadyOrder:
         The caller pops what the queue's `room` and the rest of its turn allow, then calls `charge`.
 
         Args:
-            resume: nothing has happened since the last call but such a pop, which left some room.
-                The other priorities are then unchanged, and need no search.
+            resume: since the last call, the caller has only popped from the returned queue, and
+                left some room. The other priorities are then unchanged, and need no search.
         """
         priority, rival_rank = self._leading
         best = self._first_of_priority(offer, priority) if resume else None
@@ -377,7 +378,7 @@ class ReadyOrder:
         return best, due_by_ms
 
     def room(self, queue: ReadyQueue) -> int:
-        """How many runs the limits admit of the ready queue that `next_queue` just returned."""
+        """How many runs the limits allow from the ready queue that `next_queue` just returned."""
         room, limited = queue.turn.room, queue.level.limited_queue
         return room if limited is None else min(room, self._room(limited))
 

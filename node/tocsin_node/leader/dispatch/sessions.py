@@ -1,7 +1,8 @@
 """The workers connected to the leader: their credit, their load, draining, and outgoing frames.
 
-Credit is absolute: the slots that are free after the assignments the worker has seen. Later
-assignments and grants in flight are subtracted here, so credit frames may repeat or arrive late.
+A worker's "credit" is its number of free slots after the assignments that it has seen. It is a
+total, not an increment. Later assignments and grants in flight are subtracted here, so credit
+frames may repeat or arrive late.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
-    refused_join: JoinHost | None = None  # the roster had no room; `host` is then empty
-    reads_shards: bool = False  # otherwise it serves only the shard that it is connected to
+    refused_join: JoinHost | None = None  # set if the roster had no room; `host` is then empty
+    reads_shards: bool = False  # if False, the worker serves only the shard that it is connected to
     has_backlog: bool = False  # as last reported to its worker
     last_heartbeat_time_ms: int = 0
     draining: bool = False
