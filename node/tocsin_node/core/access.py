@@ -104,7 +104,7 @@ class BoundRoles(Record, frozen=True):
 
 
 class SignInSession(Record, frozen=True):
-    """A session of single sign-on. It holds its own roles, and its principal has no record."""
+    """A single sign-on session. It stores its roles itself, as it has no `Principal` record."""
 
     sha256: str
     principal: str

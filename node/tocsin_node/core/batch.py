@@ -37,7 +37,7 @@ _SUCCEEDED = AttemptOutcome.SUCCEEDED
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Base of all groups."""
+    """Base class of the groups: sequences of similar commands that are stored by column."""
 
 
 class Commands(Group, frozen=True, tag=0):

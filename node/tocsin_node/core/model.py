@@ -113,7 +113,7 @@ class Need(Record, frozen=True):
     """Makes each scheduled run of a job wait for the matching times of another one."""
 
     job: str
-    only_last: bool = False  # wait only for the last upstream time in the run's period
+    only_last: bool = False  # wait only for the newest upstream occurrence, not all in the period
     offset_ms: int = 0  # shifts the period in which upstream times are looked for
     ignore_skipped: bool = False
     fail_fast: bool = False  # fail the waiting run as soon as a needed run fails
@@ -461,7 +461,7 @@ class Pause(Record, frozen=True):
     job: str
     hold_index: int = 0  # log index at which the hold began; 0: the pause is not a hold
     until_ms: int = 0  # when it ends; 0: when the job is resumed
-    newest: str = ""  # the last run that an upstream job created during the hold
+    newest: str = ""  # this job's newest run started by `after` during the hold
 
 
 class FinishDeadline(Record, frozen=True):
@@ -496,7 +496,8 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
-    output_dropped: Annotated[bool, Since(5)] = False  # see rules/eviction.py
+    # Its output was evicted to free memory; see rules/eviction.py.
+    output_dropped: Annotated[bool, Since(5)] = False
     details: Annotated[bytes, Since(5)] = b""  # opaque, such as a process's output and exit code
 
 
@@ -603,7 +604,7 @@ class Origin(Record, frozen=True):
 
 
 class RunProgress(Record, frozen=True):
-    """The changing part of a run. Runs with equal progress may share this object."""
+    """The changing part of a run, called its `stage`. Runs with equal progress may share it."""
 
     revision: int  # log index of the last change
     state: RunState = RunState.PENDING
@@ -637,7 +638,7 @@ class Run(Record, frozen=True):
     version: int  # of the job's definition that it executes
     origin: Origin
     stage: RunProgress
-    template: JobSpec  # that version, without its payload; not in snapshots
+    template: JobSpec  # that version's definition, without its payload; not in snapshots
     result: bytes = b""
 
     @property
@@ -805,7 +806,7 @@ class Fence(Record, frozen=True):
 
 
 class Span(Record, frozen=True):
-    """The nominal times that one version of a job's definition decided: (from_ms, until_ms]."""
+    """The interval (from_ms, until_ms] of nominal times that one version of a job decided."""
 
     version: int
     from_ms: int
@@ -858,7 +859,7 @@ Scope = tuple[ScopeKind, str]  # the name of a key is `{namespace}/{key}`
 
 
 class ScopeLimits(Record, frozen=True):
-    """The stored limits of a queue, or of a namespace."""
+    """The stored limits and pause of a queue or a namespace. The code calls this a "gate"."""
 
     kind: ScopeKind  # QUEUE or NAMESPACE
     name: str
@@ -866,7 +867,7 @@ class ScopeLimits(Record, frozen=True):
     max_held: int = 0  # concurrent leases; 0: no limit
     rate_runs: int = 0  # grants per interval; 0: no rate
     burst: int = 1  # size of the token bucket
-    paused: bool = False  # no grants
+    paused: bool = False  # if True, no run is granted
     note: str = ""  # who paused it and why
     level: int = 0  # the token bucket's content at `level_time_ms`; see rules/limits.py
     level_time_ms: int = 0

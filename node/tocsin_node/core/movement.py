@@ -65,7 +65,7 @@ class Step(enum.StrEnum):
     QUIET = "quiet"
     SEALED = "sealed"
     RELEASED = "released"
-    PURGING = "purging"  # the target has activated the namespaces
+    PURGING = "purging"  # the target has taken over, and the source is deleting its copy
     PURGED = "purged"
     ABORTED = "aborted"
     ENDED = "ended"  # home has recorded the end

@@ -36,8 +36,8 @@ class Needs(LeaderLoop):
 
     def _reset(self) -> None:
         self._inherited: Iterator[str] | None = None
-        self._to_check: dict[str, None] = {}  # runs
-        self._changed: dict[str, None] = {}  # upstream jobs
+        self._to_check: dict[str, None] = {}  # runs whose needs must be checked
+        self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
         self._groups: dict[str, dict[Question, set[str]]] = {}  # by upstream job
         self._parked: dict[str, tuple[int, list[Question]]] = {}  # by run, with its timeout
         self._timeouts: list[tuple[int, str]] = []  # heap; may hold outdated items

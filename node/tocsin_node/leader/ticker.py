@@ -41,7 +41,7 @@ READ_STEP = 500  # jobs read between two checks of the time slice
 SKIPS_MAX = 500  # outdated names and unplannable jobs that one pass goes through
 NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
-REPLANS_MAX = 500  # such attempts per pass, so that they do not delay other jobs
+REPLANS_MAX = 500  # planning retries per pass, so that they do not delay other jobs
 
 Step = Fires | ReplanJob | ReplanZones
 

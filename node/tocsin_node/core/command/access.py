@@ -27,7 +27,7 @@ class ApplyAccess(Command, frozen=True, tag=61):
     merge: bool = False  # add to existing roles and grants instead of replacing them
     prune: bool = False  # remove or revoke everything that is not listed
     reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
-    # the namespace whose owner sent the command; empty for an admin
+    # The namespace whose owner sent the command; empty for an admin.
     by_owner: Annotated[str, Since(6)] = ""
     bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # a binding without roles is removed
     prune_bindings: Annotated[bool, Since(6)] = False  # remove the unlisted bindings
@@ -38,7 +38,7 @@ class RevokeToken(Command, frozen=True, tag=62):
 
     request: RequestKey
     name: str  # the token's id
-    # the namespace whose owner sent the command; empty for an admin
+    # The namespace whose owner sent the command; empty for an admin.
     by_owner: Annotated[str, Since(6)] = ""
 
 

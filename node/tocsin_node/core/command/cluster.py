@@ -25,7 +25,7 @@ class BeginTerm(Command, frozen=True, tag=1):
 
 
 class SetGate(Command, frozen=True, tag=16):
-    """Sets the limits of a queue or namespace, without pausing or resuming it."""
+    """Sets the limits ("gate") of a queue or namespace, without pausing or resuming it."""
 
     request: RequestKey
     kind: ScopeKind

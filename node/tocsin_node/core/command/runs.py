@@ -78,7 +78,7 @@ class RetryRuns(Command, frozen=True, tag=15):
     request: RequestKey
     names: tuple[str, ...]
     current_definition: Annotated[bool, Since(5)] = False
-    # start the runs without waiting for their needs
+    # Start the runs without waiting for their needs.
     ignore_needs: Annotated[bool, Since(6)] = False
 
 
@@ -180,7 +180,10 @@ class EndChildren(Command, frozen=True, tag=106):
 
 
 class RescheduleRun(Command, frozen=True, tag=210):
-    """Changes the due time of a triggered run that has not started; times as in `TriggerJob`."""
+    """Changes the due time of a triggered run that has not started.
+
+    The run is due after `delay_ms`, counted from the entry's time, and not before `at_time_ms`.
+    """
 
     schema: ClassVar[int] = 7
 

@@ -48,7 +48,7 @@ class CopyRows(ShardCommand, frozen=True, tag=185):
     version: int  # the version of the data that the rows were read from
     newest: int
     rows: tuple[Row, ...]
-    last: bool  # the copy now equals the source
+    last: bool  # True for the final batch, after which the copy is complete
 
 
 class CopyChecked(ShardCommand, frozen=True, tag=186):

@@ -45,10 +45,10 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
         return refused
     old = state.calendars.get(command.name)
     if old is None and command.name in state.changed_calendars:
-        # The calendar that this entry deleted may already have this version.
+        # Versions are log indexes, so the new calendar could get the same one as the deleted one.
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was deleted in the same entry")
     if state.index in state.wide:
-        # The log index is the id, and another bulk operation already has it.
+        # A bulk operation's id is its log index, so an entry can begin only one.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     calendar = Calendar(
         command.name, state.index, state.index, command.spec, state.time_ms, state.time_ms

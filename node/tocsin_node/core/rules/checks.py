@@ -13,7 +13,7 @@ from tocsin_node.core.store.state import State
 def known_request(
     state: State, key: RequestKey, subjects: dict[str, Any], name: str | None = None
 ) -> Result | None:
-    """The result for a request that was already accepted: its subject's current value.
+    """Detects a repeated request, and returns the current value of what it created or changed.
 
     Returns None for a new request. One that is older than the retained request ids is rejected,
     because it may already have been applied.

@@ -1,4 +1,4 @@
-"""What keeps a child from being granted, and what its end means for its parent.
+"""When a child run may be granted, and how its end changes its parent run.
 
 A parent never has a lease. It is LEASED from its start until every child has a result, so it counts
 as its job's active run. Children have a run index of their own, so the rules for occurrences,
@@ -89,7 +89,7 @@ def same_split(one: JobSpec, other: JobSpec) -> bool:
 
 
 def may_take(state: State, run: Run, spec: JobSpec) -> bool:
-    """Whether a child, or a parent that has been split, can finish under another definition."""
+    """Whether a child, or a parent that has children, can switch to another definition."""
     if not same_split(run.template, spec):
         return False
     if state.schema < 7 or not spec.is_each_host:

@@ -69,7 +69,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     if (refused := cannot_create(state, command)) is not None:
         return refused
     if command.name in state.changed_jobs:
-        # The job that this entry deleted may already have this uid.
+        # A uid is a log index, so the new job could get the same uid as the deleted one.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
     plan = state.interner.plan(command.plan)
     job = Job(

@@ -311,7 +311,7 @@ def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Ori
 def _record_behind(
     state: State, job: Job, decision: Decision, outcome: Outcome, *, run: str = "", reason: str = ""
 ) -> None:
-    """Records the times before the occurrence, and sets the finish deadline of a skipped one.
+    """Records a decision's earlier times in the ledger, with a finish deadline if skipped.
 
     Times that a calendar excludes are recorded as such, and the others with the given outcome.
     """

@@ -78,7 +78,8 @@ def step_size(state: State, parent: Run) -> int:
     if family.created == family.count:
         return 0
     room = capacity.room_for_children(state, namespace_of(parent.job))
-    # One child at a time is always allowed, or waiting parents could fill the limit for ever.
+    # Always allow one child at a time. Otherwise waiting parents could fill the limit on pending
+    # runs, and none of them could ever finish.
     return min(STEP, family.count - family.created, max(room, 0 if family.unfinished else 1))
 
 
@@ -146,7 +147,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
             host = state.roster.hosts.get((parent.template.queue, label))
             if host is None and (parent.hand_retry_count or state.schema < 7):
                 continue  # a retry skips a host that has left; the parent's result reports it
-            host = host or Host(parent.template.queue, label, 0)  # its child fails as absent
+            host = host or Host(parent.template.queue, label, 0)  # removed; the child will fail
             child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
             if origin.due_time_ms > state.time_ms:

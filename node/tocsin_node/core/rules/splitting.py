@@ -47,13 +47,13 @@ Batch = Sequence[Command | Group]
 
 
 def is_heavy(state: State, batch: Batch) -> bool:
-    """Whether a batch may change more runs than its size accounts for."""
+    """Whether a batch may create or cancel many more runs than it has commands."""
     total = sum(work(state, one) for one in batch)
     return total > FREE_RUNS and total > FREE_RUNS + sum(map(size, batch))
 
 
 def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRuns]:
-    """Yields `CancelRuns` commands to apply first if `cancel_running` would cancel too much.
+    """Yields `CancelRuns` batches to apply before a command that would cancel too many runs.
 
     Each goes in a log entry of its own, and stays in effect even if the batch is then lost or
     rejected. The batch's occurrences are then still due, and are decided again under the job's

@@ -116,7 +116,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     if (busy := next(replanning, None)) is not None:
         return _busy(busy.id, busy.done, busy.total)
     if state.index in state.wide:
-        # The log index is the id, and another bulk operation already has it.
+        # A bulk operation's id is its log index, so an entry can begin only one.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     if any((key, release) not in state.zone_rules for key in command.zones):
         return Rejected(Reason.STALE_PLAN, f"some rules of tzdata {release} are not stored yet")

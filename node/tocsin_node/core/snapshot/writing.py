@@ -57,7 +57,7 @@ class Encoder:
             yield from self._encode_rows(name, rows)
 
     def _encode(self, value: object) -> bytes:
-        """Encodes as the cluster's schema does, so that older members compute the same digest."""
+        """Encodes in the cluster's schema, so that older members compute the same state digest."""
         schema = self._schema
         return msgspec.msgpack.encode(trimmed(value, schema) if schema < SCHEMA else value)
 

@@ -11,7 +11,10 @@ _V = TypeVar("_V")
 
 
 class Buckets(dict[int, dict[str, _V]]):
-    """Add and remove keys only with `open` and `close`. The dict's own order means nothing."""
+    """Buckets by integer key. Add and remove keys only with `open` and `close`.
+
+    The dict's own order means nothing; use `first` and `in_order`.
+    """
 
     __slots__ = ("_keys",)
 

@@ -27,7 +27,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
     """One job's ledger. `from_ms` and later fields hold its newest range, if `count` > 0."""
 
     floor_ms: int  # every nominal time after this one is recorded
-    # the times that each past version decided; oldest first, contiguous
+    # The times that each past version of the job decided; oldest first, contiguous.
     spans: tuple[Span, ...] = ()
     # `State.captures` when it was created. If a snapshot was captured since, copy it before
     # writing.

@@ -98,7 +98,7 @@ class Finished:
         self._count += 1
 
     def drop(self, name: str, end_index: int) -> None:
-        """Raises KeyError for an unknown run."""
+        """Removes a run. Raises KeyError if it is unknown."""
         key = end_index >> FINISHED_SHIFT
         bucket = self._buckets[key]
         del bucket[name]

@@ -57,7 +57,10 @@ class Sharding:
         return self.owns(namespace) or (record is not None and record.phase is Phase.SEALED)
 
     def raise_index(self, past: int) -> None:
-        """Raises the offset when this entry ends, so that all later entries are above `past`."""
+        """Makes `State.index` of all later entries exceed `past`, by raising `index_offset`.
+
+        It takes effect when the current entry ends.
+        """
         self.index_floor = max(self.index_floor, past)
 
     def hint(self, namespace: str) -> int | None:

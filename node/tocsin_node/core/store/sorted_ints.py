@@ -13,7 +13,10 @@ _last = itemgetter(-1)
 
 
 class SortedInts:
-    """Values may repeat. Only `add` and `remove` change it, so no read can affect a later rule."""
+    """A sorted list that allows duplicates.
+
+    Only `add` and `remove` change it, so a read on one replica cannot affect a later rule.
+    """
 
     __slots__ = ("_chunks",)
 

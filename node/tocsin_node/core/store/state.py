@@ -226,7 +226,7 @@ class State:
         self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
-        # Jobs with a dead letter and no success since, mapped to that dead letter's log index. Kept
+        # Jobs with a dead letter and no success since, mapped to the first one's log index. Kept
         # only while there are subscriptions.
         self.failing: dict[str, int] = {}
         self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
@@ -385,7 +385,7 @@ class State:
             counters.remove_unused()
 
     def end_entry(self) -> None:
-        """Updates the due index and the change feed, and applies a pending rise of the index."""
+        """Updates the due index and the change feed, and applies any `Sharding.raise_index`."""
         if self.changed_jobs:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:

@@ -26,7 +26,7 @@ class PastVersion(msgspec.Struct, gc=False):
 
 
 class PastVersions(MutableMapping[Key, PastVersion]):
-    """By job and version, in an order that is the same on every replica."""
+    """Past definitions by job name and version, in the same order on every replica."""
 
     __slots__ = ("_parts",)
 

@@ -259,7 +259,7 @@ class _Reader:
         yield from self._section(name, found)
 
     def _requests(self) -> Iterator[bytes]:
-        """Exports the namespaces' requests, and unscoped ones that may have changed them."""
+        """Exports the namespaces' requests, and any of no namespace that may affect them."""
         requests, found = self._state.requests, list[tuple[str, Request]]()
         for name in sorted(filter(self._may_concern, requests.owners)):
             ids = list(owner.ids) if (owner := requests.owners.get(name)) is not None else []
@@ -337,7 +337,7 @@ def _in_slices(rows: list[_T], visit: Callable[[_T], None]) -> Iterator[bytes]:
 
 
 def _results(state: State, job: Job) -> Results | None:
-    """A job's results. One from before the upgrade to schema 6 takes the shard's floor along."""
+    """Returns a job's results for export, with the shard's floor if the job predates schema 6."""
     retention = state.retention
     results = retention.results.get(job.name)
     if job.uid > retention.since_index:

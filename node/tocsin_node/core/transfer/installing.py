@@ -184,7 +184,7 @@ def _request_floor(state: State, transfer: Transfer, name: str, rows: list[int])
 
 
 def _queue_levels(state: State, transfer: Transfer, name: str, rows: list[ScopeLimits]) -> None:
-    """Takes the source's rate limit bucket levels, since only it granted in those queues."""
+    """Copies the levels of the queues' token buckets, which only the source has drawn from."""
     for gate in rows:
         scope = gate.kind, gate.name
         if (own := state.gates.get(scope)) is not None and own.version == gate.version:

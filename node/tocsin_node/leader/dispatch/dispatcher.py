@@ -34,7 +34,8 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
-BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
+# Limited because batches may share a log entry, and applying a large entry delays reads.
+BATCHES_IN_FLIGHT_MAX = 6
 AHEAD_MAX = 50  # most new runs that are granted in the entry that creates them
 REGRANT_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
 # Rejections that are expected even if the run is ready afterwards. In the last two cases, a later

@@ -57,7 +57,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     """A waiting run. When the run changes it gets a new ticket, and heaps skip the old one."""
 
     due_time_ms: int
-    number: int  # unique, so comparisons end here
+    number: int  # unique, so that comparing two tickets never reaches the later fields
     run: str
     job: str
     namespace: str
