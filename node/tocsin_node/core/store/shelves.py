@@ -95,7 +95,7 @@ class Shelves(Ranking[Shelf]):
         self.next_index = 0  # replicated: runs that ended before this log index are shelved
 
     def shelve(self, runs: list[str], end_index: int) -> None:
-        """Appends to their shelves all the runs that ended at `end_index`, the walk's next stop."""
+        """Appends runs to their shelves. Pass all the runs that ended at `end_index`."""
         for run in runs:
             self[run.partition("/")[0]].fresh[run] = end_index
         self.next_index = end_index + 1
