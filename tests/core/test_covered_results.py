@@ -36,13 +36,13 @@ def test_running_one_time_again_leaves_the_covered_times_alone(first, again, is_
     assert h.results() == [again, first, first]
 
 
-def test_a_covering_run_that_ends_after_its_time_ran_again_decides_the_covered_times():
+def test_a_covering_run_that_ends_after_its_time_ran_again_decides_all_its_times():
     h = covered()
     h.end(h.backfill(1, again=True), OK)
     assert h.results()[1:] == [RunState.PENDING] * 2
     h.end(h.name(1), FAILED)
     h.evict_all()
-    assert h.results() == [OK, FAILED, FAILED]
+    assert h.results() == [FAILED, FAILED, FAILED]
 
 
 def test_a_successful_retry_of_the_covering_run_repairs_all_its_times():

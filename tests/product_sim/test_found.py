@@ -2,12 +2,15 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.product_sim import definitions
 from tests.product_sim.definitions import seconds
 from tests.product_sim.simulation import play
 from tests.scheduler_sim import workers
+from tocsin.errors import FailedPrecondition
 from tocsin.schedule import Cron
-from tocsin.types import Need
+from tocsin.types import Need, Param, RetryPolicy
 
 EVERY_2_S = (Cron("*/2 * * * * *"),)
 
@@ -23,9 +26,15 @@ def scripted(script):
 
 def call(sim, method, *args, **kwargs):
     """Makes one request as the admin, and returns its reply."""
-    task = sim.endpoint.loop.spawn(getattr(sim.users["admin"], method)(*args, **kwargs))
+    task = sim.endpoint.loop.create_task(getattr(sim.users["admin"], method)(*args, **kwargs))
     sim.run_until(task.done)
     return task.result()
+
+
+def counts(sim, name):
+    """How many times of a job have succeeded, and how many have failed."""
+    (audit,) = call(sim, "audit_jobs", name)
+    return audit.succeeded_count, audit.failed_count
 
 
 def define(sim, name, **fields):
@@ -42,9 +51,54 @@ def test_a_time_is_failed_when_its_rerun_fails_for_its_needs(sim):
     time = sim.now().replace(microsecond=0)
     call(sim, "pause_job", "alpha/a")
     call(sim, "pause_job", "alpha/b")
-    assert call(sim, "audit_jobs", "alpha/b")[0].succeeded_count == 1
+    assert counts(sim, "alpha/b") == (1, 0)
     sim.behaviours = [workers.fail]
     call(sim, "backfill", "alpha/a", time, time, again=True, downstream=True)
     sim.run_for(5)
-    (audit,) = call(sim, "audit_jobs", "alpha/b")
-    assert (audit.succeeded_count, audit.failed_count) == (0, 1)
+    assert counts(sim, "alpha/b") == (0, 1)
+
+
+@pytest.mark.parametrize("covers", [1, 3])
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_a_scheduled_run_that_ends_after_a_rerun_decides_its_times(succeeds, covers):
+    def script(sim):
+        once = RetryPolicy(max_attempts=1)
+        define(sim, "alpha/a", queue="alpha-big", retry_policy=once)
+        call(sim, "pause_queue", "alpha-big")
+        sim.run_until(lambda: len(sim.history.jobs["alpha/a"].times) == covers)
+        time = sim.now().replace(microsecond=0)
+        call(sim, "pause_job", "alpha/a")
+        define(sim, "alpha/a", retry_policy=once, overlap_policy="ALLOW")
+        sim.behaviours = [workers.fail if succeeds else workers.succeed]
+        call(sim, "backfill", "alpha/a", time, time, again=True)
+        sim.run_for(1)
+        assert [call.ended for call in sim.history.starts] == [True]
+        sim.behaviours = [workers.succeed if succeeds else workers.fail]
+        call(sim, "resume_queue", "alpha-big")
+        sim.run_for(1)
+        assert counts(sim, "alpha/a") == ((covers, 0) if succeeds else (0, covers))
+
+    scripted(script)()
+
+
+@scripted
+def test_a_backfill_does_not_run_without_a_required_parameter(sim):
+    since = sim.now()
+    define(sim, "alpha/a", start_paused=True)
+    sim.run_for(7)
+    call(sim, "resume_job", "alpha/a", skip=True)
+    call(sim, "pause_job", "alpha/a", hold=True)
+    total = call(sim, "backfill", "alpha/a", since, max_concurrent_runs=1).total_count
+    sim.run_for(0.5)
+    define(sim, "alpha/a", schedules=(), params=[Param("day")])
+    call(sim, "resume_job", "alpha/a")
+    sim.run_for(1)
+    assert call(sim, "get_backfill", "alpha/a").done_count == 1 < total
+    assert "parameter day" in call(sim, "get_job", "alpha/a").waits_for
+    call(sim, "cancel_backfill", "alpha/a")
+    with pytest.raises(FailedPrecondition, match="parameter day"):
+        call(sim, "backfill", "alpha/a", since)
+    define(sim, "alpha/a", schedules=(), params=[Param("day", default="mon")])
+    call(sim, "backfill", "alpha/a", since)
+    sim.run_for(1)
+    assert counts(sim, "alpha/a") == (total, 0)

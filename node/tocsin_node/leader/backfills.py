@@ -23,7 +23,13 @@ from tocsin_node.runtime.slicing import TimeSlice
 _OWN = RequestKey("", b"")
 # Expected rejections: the state changed after the step was planned. The next pass plans it again.
 _CONFLICTS = frozenset(
-    {Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.BLOCKED, Reason.QUOTA_EXCEEDED}
+    {
+        Reason.STALE_PLAN,
+        Reason.JOB_NOT_FOUND,
+        Reason.BLOCKED,
+        Reason.QUOTA_EXCEEDED,
+        Reason.PARAMS_CHANGED,
+    }
 )
 
 log = logging.getLogger(__name__)

@@ -98,7 +98,9 @@ def unfinished(state: State, name: str) -> list[str]:
 
 
 def wait_note(state: State, name: str) -> str:
-    """A note for users if a job's active backfill is waiting for room; otherwise ""."""
+    """A note for users if a job's active backfill cannot create runs; otherwise ""."""
+    if (refused := reruns.params_refusal(state, name)) and of_job(state, name):
+        return f"its backfill waits: {refused.message}"
     if capacity.limit_refusal(state, shares.PENDING_RUNS, name) and of_job(state, name):
         return "its backfill waits until there is room for more pending runs"
     return ""
@@ -126,6 +128,8 @@ def cannot_begin(state: State, command: BeginBackfill) -> Rejected | None:
         )
     if (refused := capacity.refusal(state, shares.BACKFILLS, job.name)) is not None:
         return refused
+    if (refused := reruns.params_refusal(state, job.name)) is not None:
+        return refused
     if command.to_ms > job.mark_time_ms:
         return Rejected(
             Reason.NOT_DUE, f"job {job.name} is scheduled only up to {job.mark_time_ms} ms"
@@ -151,6 +155,8 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
         return Rejected(
             Reason.BLOCKED, f"backfill {change.id} already has {order.at_once} active runs"
         )
+    if (refused := reruns.params_refusal(state, job.name)) is not None:
+        return refused
     refused = capacity.limit_refusal(state, shares.PENDING_RUNS, job.name, len(times))
     if refused and not needs.may_be_awaited(state, job.name, times[0]):
         return refused

@@ -39,6 +39,11 @@ def fits(run: Run, spec: JobSpec) -> bool:
     return True
 
 
+def required(spec: JobSpec) -> str:
+    """The name of a parameter that only a trigger can give a value; "" if there is none."""
+    return next((param.name for param in spec.params if param.default is None), "")
+
+
 def allowed(param: Param, text: str) -> str | float | None:
     """The value of some text; None unless it has the parameter's type, choices and bounds."""
     value = _typed(param.type, text)

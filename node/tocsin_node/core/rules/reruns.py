@@ -11,7 +11,7 @@ from tocsin_node.core.command import RerunTimes
 from tocsin_node.core.model import Cause, Job, Origin, Run, changed, namespace_of, new_run, utc_name
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, checks, needs
+from tocsin_node.core.rules import capacity, checks, needs, params
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -73,8 +73,19 @@ def remaining(state: State, change: int) -> list[RerunJob]:
     ]
 
 
+def params_refusal(state: State, name: str) -> Rejected | None:
+    """A backfill's runs take the defaults, so a job with a required parameter can have none."""
+    job = state.job(name)
+    if state.schema < 7 or job is None or not (param := params.required(job.template)):
+        return None
+    message = f"job {name} requires the parameter {param}; give it a default to backfill the job"
+    return Rejected(Reason.PARAMS_CHANGED, message, {"job": name})
+
+
 def room(state: State, job: str, time_ms: int, wanted: int) -> int:
-    """How many of `wanted` backfill runs, from `time_ms` on, the pending-run limit allows."""
+    """How many of `wanted` backfill runs, from `time_ms` on, may be created now."""
+    if params_refusal(state, job) is not None:
+        return 0
     free = capacity.room(state, shares.PENDING_RUNS, namespace_of(job))
     return wanted if free >= wanted or needs.may_be_awaited(state, job, time_ms) else free
 
@@ -84,6 +95,8 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
     part = next((p for p in remaining(state, command.change) if p.job == command.job), None)
     if change is None or part is None or part.created != command.created:
         return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has moved on")
+    if (refused := params_refusal(state, part.job)) is not None:
+        return refused
     rerun, end = state.reruns[change.id], min(part.created + command.count, part.count)
     for at in range(part.created, end):
         run = backfill_run(state, state.jobs[part.job], part.time_at(at), rerun.request, change.id)

@@ -66,7 +66,7 @@ from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
-from tocsin_node.core.store.results import rerun_ended
+from tocsin_node.core.store.results import first_run_ended, rerun_ended
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import (
     LEAVE,
@@ -611,6 +611,8 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         rerun_ended(state, run)
         if run.origin.rerun:
             reruns.run_ended(state, run)
+    elif run.job in state.retention.results:
+        first_run_ended(state, run)
     if state.dependants:
         dependants.start(state, run)
     if state.subscriptions:

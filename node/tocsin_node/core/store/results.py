@@ -5,7 +5,8 @@ gone, and which has no stored result, succeeded, provided that it lies after the
 So a success writes nothing. The floor rises when a stored result is dropped.
 
 An ordinary run is recorded when it is evicted. A backfill or a retry by hand is recorded when it
-ends, so that the last run to end decides, in whatever order the runs are evicted.
+ends, as is a run that ends after one of those, so that the last run to end decides, in whatever
+order the runs are evicted.
 
 A covered time without a result of its own has that of its covering run. This is not always the
 result of that run's nominal time, because `backfill --again` replaces one time only.
@@ -147,8 +148,19 @@ def rerun_ended(state: State, run: Run) -> None:
             _keep_covering_result(state, job, time_ms, before)
     elif not _was_skipped(state, run.job, time_ms):
         _store(state, run.job, time_ms, run.state)
-        if state.schema >= 7 and run.covers_count > 1 and run.state is RunState.SUCCEEDED:
+        if state.schema >= 7 and run.covers_count > 1:
             _forget_covered(state, run)
+
+
+def first_run_ended(state: State, run: Run) -> None:
+    """Replaces the results that `backfill --again` stored while a scheduled run was unfinished."""
+    time_ms = run.nominal_time_ms
+    if state.schema < 7 or time_ms is None or _was_skipped(state, run.job, time_ms):
+        return
+    if _stored(state, run.job, time_ms) is not None:
+        _store(state, run.job, time_ms, run.state)
+    if run.covers_count > 1:
+        _forget_covered(state, run)
 
 
 def _forget_covered(state: State, run: Run) -> None:
