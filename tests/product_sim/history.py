@@ -151,7 +151,7 @@ class History:
         life.times.update(dict.fromkeys(times, run))
 
     def _backfill(self, run):
-        """backfill.md: a run for one time, with the job's current definition."""
+        """history.md: a run for one time, with the job's current definition."""
         time_ms = run.shown.nominal_time_ms
         run.definition, run.times, run.was_assigned = run.life.definition, [time_ms], False
         self._sim.check("backfilled", run)

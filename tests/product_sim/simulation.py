@@ -18,7 +18,7 @@ from tests.scheduler_sim.process import Loop
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError
 
-STEPS = 12
+STEPS = 10
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
 
 
@@ -41,8 +41,12 @@ class Simulation(simulation.Simulation):
     def __init__(self, seed, checks, verbose, limits=None):
         super().__init__(seed, checks, verbose)
         rng = self.rng
-        self.features = rng.sample(definitions.FEATURES, rng.randint(2, 6))
-        chosen = rng.sample(site.JOBS, rng.randint(2, 4))
+        self.actions = rng.sample(ACTIONS, rng.randint(2, 5))
+        features = set(rng.sample(definitions.FEATURES, rng.randint(1, 3)))
+        for action in self.actions:
+            features.update(rng.choice(getattr(action, "features", [()])))
+        self.features = [name for name in definitions.FEATURES if name in features]
+        chosen = rng.sample(site.JOBS, rng.choice((2, 3, 3, 4)))
         self.jobs = [name for name in site.JOBS if name in chosen]
         self.limits = limits or site.limits(rng)
         self.config = site.config(self.limits)
@@ -101,15 +105,13 @@ class Simulation(simulation.Simulation):
 
     def random_steps(self):
         rng = self.rng
-        actions, faults = (
-            rng.sample(ACTIONS, rng.randint(3, 7)),
-            rng.sample(FAULTS, rng.randint(0, 2)),
-        )
+        faults = rng.sample(FAULTS, rng.randint(0, 2))
         self.behaviours += rng.choices((workers.succeed, workers.take_time, workers.fail), k=3)
         self.do(jobs.create_all)
+        self.run_for(rng.choice((0, 3)))
         for _ in range(STEPS):
             job = rng.choice(self.jobs)
-            for action in rng.choices(actions, k=rng.randint(1, 2)):
+            for action in rng.choices(self.actions, k=rng.randint(1, 2)):
                 self.act(action, job if rng.random() < 0.7 else rng.choice(self.jobs))
             if faults and rng.random() < 0.2:
                 self.run_for(rng.choice((0, 0.01, 0.1)) * rng.random())

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 
 from tests.product_sim import definitions, site
+from tests.product_sim.actions.uses import uses
 from tocsin._specs.job_documents import layers, read_documents
 from tocsin._specs.job_words import document_of, dumped
 from tocsin.errors import FailedPrecondition
@@ -49,21 +50,25 @@ async def create_all(sim, _):
             await _store(sim, missing)
 
 
+@uses("after")
 async def replace_several(sim, job):
     await _store(sim, [name for name in sim.jobs if name == job or sim.rng.random() < 0.5])
 
 
 async def edit(sim, job):
     life = sim.history.jobs.get(job)
-    new = definitions.edited(sim, life.definition) if life else definitions.new(sim, job)
+    is_small = life and sim.rng.random() < 0.6
+    new = definitions.edited(sim, life.definition) if is_small else definitions.new(sim, job)
     await _editor(sim, [new]).apply_job(new)
 
 
+@uses("other_queue")
 async def edit_and_move_runs(sim, job):
     await _store(sim, [job])
     await sim.user_of(job).move_runs(job)
 
 
+@uses("after", "needs")
 async def recreate(sim, job):
     await sim.user_of(job).delete_job(job, cancel_active_runs=sim.rng.random() < 0.8)
     await asyncio.sleep(sim.rng.choice((0, 0, sim.duration())))

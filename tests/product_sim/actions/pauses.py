@@ -5,8 +5,10 @@ from datetime import timedelta
 
 from tests.product_sim import site
 from tests.product_sim.actions.runs import trigger
+from tests.product_sim.actions.uses import uses
 
 
+@uses("misfire", "parts", "each_host")
 async def pause(sim, job):
     await sim.user_of(job).pause_job(job, hold=sim.rng.random() < 0.5)
     await asyncio.sleep(sim.duration())
@@ -18,14 +20,18 @@ async def pause_until(sim, job):
     await sim.user_of(job).pause_job(job, hold=sim.rng.random() < 0.5, until=until)
 
 
+@uses("parts", "each_host", "after")
 async def trigger_during_hold(sim, job):
-    await sim.user_of(job).pause_job(job, hold=True)
-    await asyncio.sleep(sim.duration())
     await trigger(sim, job)
-    await asyncio.sleep(sim.rng.uniform(0, 7))
+    await asyncio.sleep(sim.rng.random() * 0.1)
+    await sim.user_of(job).pause_job(job, hold=True)
+    await asyncio.sleep(sim.rng.random())
+    await trigger(sim, job)
+    await asyncio.sleep(sim.rng.choice((1, 5)))
     await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.3)
 
 
+@uses("parts overlap", "start_deadline")
 async def pause_queue(sim, job):
     admin, queue = sim.users["admin"], site.team_of(job)
     await admin.pause_queue(queue)

@@ -3,6 +3,7 @@
 import asyncio
 
 from tests.product_sim.actions.jobs import edit
+from tests.product_sim.actions.uses import uses
 
 UNFINISHED = ("PENDING", "LEASED", "RETRY_WAIT")
 
@@ -32,6 +33,7 @@ async def trigger(sim, job, delay=None):
     )
 
 
+@uses("overlap")
 async def trigger_later(sim, job):
     await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 2.5, 6)))
 
@@ -51,6 +53,7 @@ async def cancel_all(sim, job):
     await sim.user_of(job).cancel_matching("*", job)
 
 
+@uses("after", "needs")
 async def retry(sim, job):
     random = sim.rng.random
     if names := some_runs(sim, job, "FAILED", "CANCELLED"):
@@ -63,6 +66,7 @@ async def retry_all(sim, job):
     await sim.user_of(job).retry_matching("*", job, current_definition=sim.rng.random() < 0.5)
 
 
+@uses("needs")
 async def ignore_needs(sim, job):
     if names := some_runs(sim, job, "PENDING", "FAILED"):
         await sim.user_of(job).retry_runs(names, ignore_needs=True)
@@ -75,16 +79,25 @@ async def cancel_and_retry(sim, job):
         await sim.user_of(job).retry_runs(names, current_definition=sim.rng.random() < 0.3)
 
 
+@uses("parameters", "each_host other_queue")
 async def correct_and_retry(sim, job):
-    """Tries the job out, edits it, and retries what has failed with the new definition."""
-    await trigger(sim, job)
-    await asyncio.sleep(sim.duration())
+    """Tries the job out, edits it, and retries what did not succeed with the new definition."""
+    run = await trigger(sim, job)
+    await asyncio.sleep(sim.rng.choice((0, sim.duration())))
+    await sim.user_of(job).cancel_runs([run.name])
     await edit(sim, job)
-    if names := some_runs(sim, job, "FAILED", "CANCELLED"):
-        await sim.user_of(job).retry_runs(names, current_definition=True)
+    names = dict.fromkeys([run.name, *some_runs(sim, job, "FAILED", "CANCELLED")])
+    await sim.user_of(job).retry_runs(list(names), current_definition=True)
+
+
+@uses("parts overlap", "after")
+async def fill_the_limit(sim, job):
+    for _ in range(min(sim.limits["pending_runs"], 8)):
+        await trigger(sim, job, delay=6)
 
 
 ACTIONS = (
     *(trigger, trigger_later, trigger_later, trigger_many, cancel, cancel_all),
     *(retry, retry_all, ignore_needs, cancel_and_retry, correct_and_retry, correct_and_retry),
+    fill_the_limit,
 )

@@ -5,9 +5,11 @@ import contextlib
 from tests.product_sim import definitions, site
 from tests.product_sim.actions.reads import random_read
 from tests.product_sim.actions.runs import UNFINISHED, some_runs
+from tests.product_sim.actions.uses import uses
 from tocsin.errors import ApiError
 
 
+@uses("across_teams needs")
 async def look_around(sim, job):
     user = sim.users[site.team_of(job)]
     for method, *args in ("list_runs", job), random_read(sim.rng, sim), random_read(sim.rng, sim):

@@ -1,6 +1,7 @@
-"""backfill.md: a backfill runs each time that it promises once, and no other."""
+"""history.md, "Backfill": a backfill runs each time that it promises once, and no other."""
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.needs import needed_times
 from tests.product_sim.definitions import nominal_times
 from tests.product_sim.model import ms
 
@@ -9,28 +10,44 @@ class Backfills(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._requests = []  # that were not refused
-        self._owed = {}  # by request: the job's life and the times that have no run yet
+        self._owed = {}  # by request and life: the times that have no run yet
         self._made = set()  # requests, each with a life and a time
 
     def sent(self, request):
         if request.method != "backfill":
             return
         self._requests.append(request)
-        if life := self.history.jobs.get(request.name):
-            if request.again:
-                times = nominal_times(life.definition, ms(request.from_time) - 1, life.mark_ms)
-            else:
-                times = [time for time, run in life.times.items() if run is None]
-            request.owed = {time for time in times if includes(request, time)}
-            self._owed[request] = life, request.owed
+        if (life := self.history.jobs.get(request.name)) is None:
+            return
+        if request.again:
+            times = nominal_times(life.definition, ms(request.from_time) - 1, life.mark_ms)
+        else:
+            times = [time for time, run in life.times.items() if run is None]
+        self._owed[request, life] = request.owed = {t for t in times if includes(request, t)}
+        if request.again and request.downstream:
+            for other in self.history.jobs.values():
+                if other is not life and request.user.may_use(other.name):
+                    self._owed[request, other] = _times_that_need(other, life, request.owed)
 
     def defined(self, life):
-        """`--again` follows the job's current schedule."""
-        for request, (owner, times) in self._owed.items():
-            if owner is life and request.again:
+        """`--again` follows the current schedule. An edit can also change the downstream plan."""
+        for (request, owner), times in self._owed.items():
+            if owner.name != request.name and request.reply is None:
+                times.clear()
+            elif owner is life and request.again:
                 times &= set(
                     nominal_times(life.definition, ms(request.from_time) - 1, life.mark_ms)
                 )
+
+    def deleted(self, life):
+        for (request, owner), times in self._owed.items():
+            if owner is life or request.name == life.name:
+                times.clear()
+
+    def retried(self, run, before, previous_definition):
+        for (request, owner), times in self._owed.items():
+            if owner is run.life and owner.name != request.name and request.reply is None:
+                times -= set(run.times)  # it may wait again when the plan is made
 
     def backfilled(self, run):
         (time_ms,), life = run.times, run.life
@@ -43,38 +60,50 @@ class Backfills(Check):
         else:
             assert time_ms in life.times, f"{run} is for no time of its job"
             assert life.times[time_ms] is None, f"{run} repeats {life.times[time_ms]}"
-        for other, (owner, times) in self._owed.items():
+        for (other, owner), times in self._owed.items():
             if owner is life and (other is request if other.again else not run.is_again):
                 times.discard(time_ms)
 
     def answered(self, request):
         if request.method == "backfill" and request.error:
-            self._owed.pop(request, None)
+            self._forget(request)
             if not request.error.may_have_taken_effect:
                 self._requests.remove(request)
         elif request.method == "cancel_backfill" and request.reply:
             self._cancelled(request)
 
+    def _forget(self, request):
+        self._owed = {key: times for key, times in self._owed.items() if key[0] is not request}
+
     def _cancelled(self, cancel):
         for request in self._requests:
-            if request.name == cancel.name and (
-                not request.reply or request.reply.id == cancel.reply.id
-            ):
-                self._owed.pop(request, None)
+            if request.name == cancel.name:
+                self._forget(request)
         for run in self.history.runs.values():
-            backfill = run.cause == "BACKFILL" and run.request.reply
-            if backfill and backfill.id == cancel.reply.id and cancel.user.may_use(run.name):
-                is_left = run.state == "PENDING" and run.queue_index <= cancel.sent_index
-                assert not is_left or run.was_assigned, (
-                    f"{run} waits after its backfill was cancelled"
-                )
+            is_named = run.cause == "BACKFILL" and run.request.name == cancel.name
+            if is_named and cancel.user.may_use(run.name) and run.queue_index <= cancel.sent_index:
+                is_left = run.state == "PENDING" and not run.was_assigned
+                assert not is_left, f"{run} waits after its backfill was cancelled"
 
     def awaited(self):
         return [
             f"{request.request_id} has not run {life.name} for {sorted(times)}"
-            for request, (life, times) in self._owed.items()
-            if times and not life.deleted
+            for (request, life), times in self._owed.items()
+            if times and all(param.default is not None for param in life.definition.params)
         ]
+
+
+def _times_that_need(life, upstream, upstream_times):
+    """pipelines.md: `--downstream` runs these again, unless their runs are still waiting."""
+    need = next((each for each in life.definition.needs if each.job == upstream.name), None)
+    if need is None or len(life.definitions) > 1 or len(upstream.definitions) > 1:
+        return set()
+    waiting = {time for run in life.unfinished.values() for time in run.times}
+    return {
+        time
+        for time in life.times.keys() - waiting
+        if upstream_times & set.intersection(*needed_times(life, [time], need, upstream))
+    }
 
 
 def includes(request, time_ms):

@@ -91,6 +91,16 @@ class Failures(Check):
 class Cancellations(Check):
     """A run is cancelled only by a user with a role for it, or by a policy of its job."""
 
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._skipped = set()  # parents, which lose the children that they have yet to create
+
+    def entry_applied(self):
+        for request in self.history.requests:
+            if request.method == "resume_job" and request.skip:
+                life = self.history.jobs.get(request.name)
+                self._skipped.update(life.unfinished.values() if life else ())
+
     def cancelled(self, run, before):
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
@@ -104,7 +114,8 @@ class Cancellations(Check):
             due_ms = max([run.shown.due_time_ms, *run.times])
             assert self.history.time_ms >= due_ms + ms(deadline), f"{run} lapsed early"
         elif run.state == "CANCELLED" and not run.shown.cancel_requested:
-            assert any(map(_is_lost, run.children)), f"nobody cancelled {run}"
+            is_cut_short = run in self._skipped and "its job was resumed" in run.shown.reason
+            assert is_cut_short or any(map(_is_lost, run.children)), f"nobody cancelled {run}"
 
     def _is_asked(self, run, before):
         return any(
@@ -131,7 +142,9 @@ class Cancellations(Check):
         life = run.life
         if run.parent and run.definition.each_host:
             host = run.shown.part_name
-            others = [each for each in life.unfinished.values() if each.shown.part_name == host]
-            return any(each is not run for each in others)
+            others = (
+                each for each in life.runs if each.shown.part_name == host and each is not run
+            )
+            return any(not 0 < each.shown.end_index < run.queue_index for each in others)
         is_due = life.undecided(self.history.time_ms)
         return life.definition.overlap_policy == "CANCEL_RUNNING" and is_due and before.last_token

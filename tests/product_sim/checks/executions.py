@@ -32,6 +32,11 @@ class Executions(Check):
         assert self.history.time_ms >= run.shown.due_time_ms, f"{run} was assigned early"
         if run.is_parent:
             return
+        if run.parent and (most := run.life.definition.max_parallel):
+            leased = [
+                each for each in run.life.unfinished.values() if each.parent and each.is_running
+            ]
+            assert len(leased) <= most, f"{leased} exceed max_parallel"
         for other in run.life.unfinished.values():
             if other.root is not run.root and other.shown.lease is not None:
                 assert _may_overlap(run, other), f"{run} overlaps {other}"

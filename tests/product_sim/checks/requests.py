@@ -132,7 +132,7 @@ class Refusals(Check):
     REASONS = frozenset(
         {
             *("JOB_NOT_FOUND", "RUN_NOT_FOUND", "JOB_HAS_ACTIVE_RUNS", "QUOTA_EXCEEDED"),
-            *("UPSTREAM_UNSCHEDULED", "WIDE_CHANGE_IN_PROGRESS"),
+            *("UPSTREAM_UNSCHEDULED", "WIDE_CHANGE_IN_PROGRESS", "STALE_PLAN", "PARAMS_CHANGED"),
         }
     )
 

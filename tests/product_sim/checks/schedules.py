@@ -29,6 +29,9 @@ class Schedules(Check):
             assert False in self._skips(life), f"{run} covers times of a pause"
         if job.misfire_policy == "SKIP":
             assert not self._is_late(job, times[0] + PLANNING_MS), f"{run} runs a missed time"
+        if job.overlap_policy == "SKIP" and not job.each_host:
+            running = [each for each in life.unfinished.values() if each.is_running]
+            assert not running, f"{run} was not skipped for {running}"
         if run.times or len(times) > 1:
             assert self._may_share(run, times), f"{run} covers times that need runs of their own"
 
