@@ -13,6 +13,7 @@ from tests.support.api import DEADLINE_S, config, refusal, rid, running, until
 from tocsin import AsyncClient, v1
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.v1 import worker_pb2
+from tocsin_node.leader import leases
 
 RPCS = {
     rpc.name: rpc
@@ -157,7 +158,9 @@ async def secured(settings):
 
 
 @pytest.fixture
-async def teams(tmp_path):
+async def teams(tmp_path, monkeypatch):
+    # A `Session` never confirms its leases, and a busy machine can pause a test for seconds.
+    monkeypatch.setattr(leases, "UNCONFIRMED_MS", int(3 * DEADLINE_S * 1_000))
     async with secured(config(tmp_path, secured=True)) as found:
         yield found
 

@@ -10,7 +10,6 @@ import pytest
 
 from tests.support import api
 from tests.support.shards import Sharded
-from tocsin_node.leader import leases
 from tocsin_node.shards.routing import placing, triggers
 
 AWAY = 1
@@ -21,14 +20,13 @@ FILES = {
     *(f"service.access.test_{name}" for name in ("isolation", "needs", "params", "usage")),
     "web.test_api",
 }
-LEASE_TEST = "test_a_lease_belongs_to_its_principal"
 # These keep all their namespaces in shard 1.
 TOGETHER = {
     "test_lists_and_watches_show_only_permitted_namespaces": "a tie",
     "test_a_dependency_needs_viewer_on_the_upstream": "a tie",
     "test_a_team_sees_only_its_own_namespaces_and_runs": "limits apply per shard",
     "test_namespaces_at_a_limit_come_first_and_are_those_that_are_rejected": "limits, too",
-    LEASE_TEST: "its worker sessions are opened by hand",
+    "test_a_lease_belongs_to_its_principal": "its worker sessions are opened by hand",
 }
 # These are not run on two shards. Neither are tests of leaders and followers, which use `three`.
 ONE_SHARD_ONLY = {
@@ -94,6 +92,4 @@ def layout(request, monkeypatch):
         monkeypatch.setattr(api, "ServerCluster", TwoShards)
         monkeypatch.setattr(api, "TokenChannel", _SessionsAway)
         monkeypatch.setattr(placing, "least_loaded", lambda state, loads: next(turns))
-        if request.function.__name__ == LEASE_TEST:  # it never confirms its lease
-            monkeypatch.setattr(leases, "UNCONFIRMED_MS", int(api.DEADLINE_S * 1_000))
         monkeypatch.setattr(triggers, "ANSWER_WITHIN_S", api.DEADLINE_S)
