@@ -17,20 +17,30 @@ pytest.register_assert_rewrite("tests.support")
 
 # Files run in parallel, so the long ones start first and the short ones fill the end.
 LONG_FIRST = (
+    "cluster/test_survival",
     "properties/test_histories",
+    "scheduler_sim/",
+    "product_sim/",
+    "cluster/test_bench",
     "cluster/test_demo",
-    "docs/",
+    "docs/test_first_screen",
+    "docs/test_operations",
+    "docs/test_commands",
+    "release/",
     "verify/test_drill",
     "verify/test_live",
-    "promises/",
     "cluster/",
-    "schedule/test_oracle",
+    "docs/",
+    "examples/",
+    "promises/",
+    "shards/",
+    "service/",
+    "api/",
+    "web/",
+    "raft/",
     "worker/",
     "workers/",
     "client/",
-    "raft/",
-    "api/",
-    "service/",
 )
 
 

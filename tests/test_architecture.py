@@ -149,6 +149,7 @@ def test_all_is_sorted_and_complete() -> None:
     assert sorted(imported - set(promised)) == [], "imported by tocsin but not promised"
 
 
+@pytest.mark.slow
 def test_no_file_names_this_machine_or_a_registry() -> None:
     offences = [
         f"{path}:{number} has {found.group()!r}"

@@ -13,24 +13,74 @@ from pathlib import Path
 TESTS = Path(__file__).parent
 QUICK_SEEDS = 2
 
-# These start nodes as processes, or need the git history or a system program.
+# These start node processes or several shards, or need the git history or a system program.
 SLOW_HARNESSES = (
     "tests.support.cluster",
     "tests.support.deployment",
     "tests.support.programs",
     "tests.support.released",
+    "tests.support.shard_hosts",
     "tests.support.shard_processes",
+    "tests.support.shards",
+    "tests.support.spanning",
     "tocsin_node.verify.scratch",
 )
 
-# Folders and files in which most tests take over a second, or need more than Python.
+# Folders and files whose tests are mostly slow, or need more than Python.
 SLOW_PATHS = (
+    "api/test_bad_input.py",
+    "api/test_failover.py",
+    "api/test_server.py",
+    "apps/test_django_mistakes.py",
+    "cli/test_dev.py",
+    "cli/test_offboard.py",
+    "cli/test_outside.py",
+    "cli/test_up.py",
+    "cli/test_without_node.py",
+    "cli/test_worker_run.py",
+    "client/test_fork.py",
     "cluster/",
     "docs/test_first_screen.py",
     "docs/test_site.py",
     "docs/test_tutorial.py",
+    "imports/test_celery_times.py",
+    "leader/test_scaling.py",
+    "leader/test_watchdog.py",
+    "portability/",
+    "properties/test_memory.py",
+    "properties/test_needs.py",
+    "properties/test_tzdata.py",
+    "raft/storage/test_damage.py",
+    "raft/storage/test_eviction.py",
+    "raft/test_comparison.py",
+    "raft/test_founding.py",
+    "raft/test_rejoin.py",
+    "raft/test_rollback.py",
+    "raft/test_snapshot.py",
+    "raft/test_snapshot_damage.py",
     "release/",
+    "runlogs/test_jobs.py",
+    "schedule/test_oracle.py",
+    "scheduler_sim/test_replay.py",
+    "service/access/test_permissions.py",
+    "service/access/test_shared_limits.py",
+    "service/access/test_sign_in.py",
+    "service/test_bulk.py",
+    "service/test_export.py",
+    "shards/test_backup_settlement.py",
+    "sim/test_membership.py",
+    "supervisor/test_worker_process.py",
+    "testing/test_storm.py",
     "verify/test_drill.py",
+    "web/test_ca_change.py",
+    "web/test_log_repair.py",
+    "web/test_log_transport.py",
+    "web/test_logs.py",
+    "web/test_sign_in.py",
+    "web/test_stalls.py",
+    "worker/test_logging.py",
+    "worker/test_subprocesses.py",
+    "workers/test_notify_delivery.py",
 )
 
 

@@ -10,6 +10,7 @@ from tocsin_node.admission import RequestError, Violation
 from tocsin_node.service import status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("letter", ["ж", "😀", "%"])
 async def test_long_errors_reach_the_caller(three, letter):
     labels = {f"{number:02}{letter * 60}": letter * 81 for number in range(16)}

@@ -51,6 +51,7 @@ def with_remote_metrics(secured):
     return replace(secured, nodes=(secured.nodes[0].model_copy(update=changes),)), local
 
 
+@pytest.mark.slow
 async def test_a_credential_file_is_all_that_a_client_needs(tmp_path):
     async with running(config(tmp_path, 3, secured=True)) as cluster:
         follower = (await cluster.followers())[0]
@@ -99,6 +100,7 @@ async def test_every_listener_serves_a_renewed_certificate_without_a_restart(tmp
         assert expiry == pytest.approx(datetime.now(UTC).timestamp() + 30 * 86400, abs=600)
 
 
+@pytest.mark.slow
 async def test_invalid_certificates_raise_an_alarm_and_the_old_ones_stay(tmp_path):
     async with running(config(tmp_path, secured=True)) as cluster:
         server, files = cluster.servers["n1"], certs.node_files(tmp_path / "certs", "n1")

@@ -76,6 +76,7 @@ def test_no_more_are_offered_than_can_be_read(client: FakeClient) -> None:
     assert len(offered(client, "job", "get", "")) == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("endpoints", ["127.0.0.1:1", "nowhere", ""])
 def test_nothing_is_said_when_the_cluster_is_away(endpoints: str, tmp_path: Any) -> None:
     environment = {

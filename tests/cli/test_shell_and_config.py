@@ -40,6 +40,7 @@ def test_a_script_for_each_shell(tocsin: Tocsin, shell: str, tmp_path: Path) -> 
         subprocess.run([found, "-n", str(script)], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_commands_and_values_are_completed() -> None:
     def completed(*words: str) -> list[str]:
         environment = {

@@ -262,6 +262,7 @@ def play(seed: int, kind: type[ClusterTime] = ClusterTime) -> History:
     return history
 
 
+@pytest.mark.slow
 def test_cluster_time_keeps_its_rules_over_random_histories() -> None:
     changes = faults = 0
     for seed in range(HISTORIES):

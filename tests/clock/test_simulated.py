@@ -235,6 +235,7 @@ async def test_with_the_defaults_a_five_second_freeze_over_500_fires_loses_none(
             assert sim.outcomes(name) == [(times[0], times[2], 3, Outcome.RUN, "")]
 
 
+@pytest.mark.slow
 @virtual
 async def test_jitter_is_the_same_after_a_restart_and_under_every_leader() -> None:
     async with cluster(beat_s=5) as sim:

@@ -51,6 +51,7 @@ def test_readme_links_to_every_page():
     assert set(PAGES) - {path for path, _ in links("README.md")} == {"README.md"}
 
 
+@pytest.mark.slow
 def test_doc_paths_in_source_and_messages_resolve():
     pattern = r"docs/[a-z0-9_/-]+\.md(#[a-z0-9_-]+)?"
     search = ["git", "grep", "-IoE", pattern, "--", ":!tests/data"]

@@ -94,6 +94,7 @@ def test_entries_in_a_database_are_not_passed_over_silently():
     assert imported.verdict == "refused"
 
 
+@pytest.mark.slow
 def test_random_arguments_reach_the_job_unchanged():
     seed = int(os.environ.get("SEED", "1"))
     print("SEED", seed)
@@ -155,6 +156,7 @@ def finalized(sender, **_):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", ["60", "missing_name"])
 def test_the_command_loads_the_application_and_leaves_the_broker_alone(tmp_path, seconds):
     with socket.create_server(("127.0.0.1", 0)) as broker:

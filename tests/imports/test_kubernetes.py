@@ -233,6 +233,7 @@ def test_unusable_input_is_an_error(make, message):
     assert message in result.stderr
 
 
+@pytest.mark.slow
 def test_schedules_fire_when_the_cron_library_of_kubernetes_does():
     seen = Counter()
     for line in (DATA / "next_times.tsv").read_text().splitlines():

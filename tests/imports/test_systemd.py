@@ -212,6 +212,7 @@ def test_a_pipe_is_not_opened(load, tmp_path):
     assert "not a regular file" in findings(imported, "refused")["a.timer"]
 
 
+@pytest.mark.slow
 def test_damaged_units_are_imported_or_refused(run, tmp_path):
     seed = int(os.environ.get("SEED", "1"))
     print("SEED", seed)

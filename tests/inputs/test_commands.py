@@ -57,6 +57,7 @@ def test_messages_use_the_keys_of_the_file(run, noun, text, code, message):
     assert message in run(f"{noun} apply -f f", {"f": f"name: a\n{text}\n"}, code).stderr
 
 
+@pytest.mark.slow
 def test_input_over_a_limit_is_refused(run):
     payload = "job create z --handler h --payload @"
     for command in (

@@ -89,6 +89,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @seed(SEED)
 @settings(deadline=None, database=None, suppress_health_check=["too_slow"])
 @given(JSON, st.booleans(), st.sampled_from([None, "\t"]))

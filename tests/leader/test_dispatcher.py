@@ -178,6 +178,7 @@ async def test_a_run_of_a_herd_that_was_cancelled_is_not_given_out() -> None:
         assert [grant.run for _, grant, _ in node.engine.applied(c.Grant)] == [wanted]
 
 
+@pytest.mark.slow
 @virtual
 async def test_behind_many_cancelled_runs_a_herd_goes_on() -> None:
     """They are dropped in steps."""
@@ -556,6 +557,7 @@ async def test_a_worker_that_comes_back_is_told_again_what_to_cancel() -> None:
         assert (await back.next("cancel")).lease == item.lease
 
 
+@pytest.mark.slow
 @virtual
 async def test_random_work_is_all_done_and_exclusive_jobs_never_overlap() -> None:
     seed = random.randrange(2**32)
@@ -670,6 +672,7 @@ async def test_workers_are_listed_with_what_they_hold() -> None:
         assert JOB in node.state.jobs
 
 
+@pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("differs", ["nothing", "gate", "deadline"])
 async def test_namespaces_share_a_worker_while_very_many_runs_wait(

@@ -58,6 +58,7 @@ async def cap(node: Node, namespace: str, priority: int | None) -> None:
     await node.propose(c.ApplyAccess(node.request(), namespaces=(policy,)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elected_late", [False, True])
 @virtual
 async def test_first_jobs_then_priorities_then_namespace_turns(elected_late) -> None:
@@ -78,6 +79,7 @@ async def test_first_jobs_then_priorities_then_namespace_turns(elected_late) -> 
     assert len(order) == len(set(order)) == HERD + 6
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @virtual
 async def test_jobs_of_a_later_second_do_not_wait_for_the_herd_of_their_own_team() -> None:
@@ -93,6 +95,7 @@ async def test_jobs_of_a_later_second_do_not_wait_for_the_herd_of_their_own_team
     assert len(order) == HERD + 20
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @virtual
 async def test_a_trigger_a_retry_and_a_notification_do_not_wait_for_the_herd() -> None:

@@ -109,6 +109,7 @@ async def test_a_term_begins_in_slices_however_many_runs_wait() -> None:
     await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("granted", [True, False])
 @virtual
 async def test_what_changes_while_a_term_takes_up_its_runs_is_not_missed(

@@ -166,6 +166,7 @@ async def test_an_edit_that_overtakes_a_decision_is_planned_anew() -> None:
         assert fired(node) == [T0_MS + 10_000, T0_MS + 20_000]
 
 
+@pytest.mark.slow
 @virtual
 async def test_many_jobs_due_at_once_go_in_batches() -> None:
     async with Node() as node:
@@ -203,6 +204,7 @@ async def test_a_job_that_cannot_be_planned_holds_up_nobody(
         assert fired(node, "default/broken") != []
 
 
+@pytest.mark.slow
 @virtual
 async def test_many_jobs_that_wait_for_newer_tzdata_hold_up_nobody_and_are_told_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

@@ -58,6 +58,7 @@ async def test_an_interval_does_not_restart_when_the_leader_dies_at_a_fire(offse
         )
 
 
+@pytest.mark.slow
 async def test_a_canary_fires_after_each_of_a_hundred_elections() -> None:
     worker, calls = serving("canary")
     async with Cluster.embedded(nodes=3, now=START) as c:
@@ -112,6 +113,7 @@ async def test_a_slow_disk_makes_fires_late_and_loses_none() -> None:
             assert (found.occurrence_count, found.fault_count) == (13, 0)
 
 
+@pytest.mark.slow
 async def test_a_job_that_forbids_overlap_is_not_started_again_by_a_new_leader() -> None:
     """Fifty leaders die while one run goes on."""
     going_on = 0

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 
+import pytest
 from click.testing import CliRunner
 
 from tocsin import Cron
@@ -40,6 +41,7 @@ def test_what_is_not_cross_checked_is_reported_and_passes(monkeypatch):
         assert f"not cross-checked: {expr}" in done.stderr
 
 
+@pytest.mark.slow
 def test_dialect_differences_are_not_faults():
     days = ("*", "1-31", "*/2", "31", "30,L", "1-30,L", "29", "L", "1W", "28W", "31W", "5-5")
     weekdays = ("*", "*/2", "1-1", "0-6", "7", "5L", "0#5", "1#1,5L", "1#1,1L")

@@ -188,6 +188,7 @@ def test_large_records_do_not_make_large_chunks() -> None:
     assert snapshot(restore_chunks(chunks)) == snapshot(world.state)
 
 
+@pytest.mark.slow
 def test_the_histories_come_to_as_many_commands_as_they_should() -> None:
     sample = [play(seed).log for seed in range(20)]
     commands = sum(
@@ -196,6 +197,7 @@ def test_the_histories_come_to_as_many_commands_as_they_should() -> None:
     assert commands / len(sample) * 520 >= 200_000
 
 
+@pytest.mark.slow
 def test_processes_with_other_hash_seeds_agree_byte_for_byte() -> None:
     script = (
         "import hashlib\n"
@@ -219,6 +221,7 @@ def test_processes_with_other_hash_seeds_agree_byte_for_byte() -> None:
     assert len(digests) == 1
 
 
+@pytest.mark.slow
 def test_histories_reach_what_they_are_meant_to_test() -> None:
     """A generator that never coalesces, retries or fences would prove nothing."""
     seen: set[str] = set()

@@ -130,6 +130,7 @@ def test_random_text_is_read_or_refused_and_nothing_else(rng: random.Random) -> 
     assert read > 1_000
 
 
+@pytest.mark.slow
 def test_days_agree_with_a_walk_over_all_days(rng: random.Random) -> None:
     first, last = date(2026, 1, 1), date(2110, 12, 31)
     for _ in range(60):

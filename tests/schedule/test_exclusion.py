@@ -246,6 +246,7 @@ ZONES = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_random_calendars_agree_with_a_walk_through_the_seconds(rng: random.Random) -> None:
     for _ in range(20):
         chosen = [_random_calendar(rng) for _ in range(rng.choice((1, 1, 2)))]

@@ -62,6 +62,7 @@ def changes(zone: Zone, first_year: int, last_year: int) -> Iterator[tuple[Segme
 RULES = list(itertools.product(GAP_RULES, FOLD_RULES))
 
 
+@pytest.mark.slow
 def test_next_strictly_increases_and_is_bounded_at_every_change_of_every_zone() -> None:
     """Thousands of launches, or none at all, when a time falls into the hour that is skipped."""
     count = 0

@@ -32,6 +32,7 @@ async def serving(cluster, handler):
         await asyncio.gather(task, return_exceptions=True)
 
 
+@pytest.mark.quick
 async def test_tied_namespaces_move_there_and_back_while_they_are_used(tmp_path, caplog):
     tokens = []
 

@@ -58,6 +58,7 @@ def fingerprint(outcome: Outcome) -> int:
     return zlib.crc32(repr((outcome.trace, outcome.acked, outcome.events)).encode())
 
 
+@pytest.mark.slow
 def test_a_seed_is_one_history():
     """In another process, whose strings hash otherwise, too."""
     program = (

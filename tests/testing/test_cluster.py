@@ -449,6 +449,7 @@ async def test_the_fixture_takes_its_arguments_from_the_marker(tocsin_cluster: C
     assert tocsin_cluster.now == datetime(2026, 11, 29, 6, 59, 58, tzinfo=UTC)
 
 
+@pytest.mark.slow
 def test_with_the_fixture_a_failure_tells_what_handlers_raised(tmp_path: Path) -> None:
     program = tmp_path / "test_mine.py"
     program.write_text(

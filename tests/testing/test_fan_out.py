@@ -193,6 +193,7 @@ async def test_removing_a_host_fails_its_waiting_child_and_lets_the_retry_succee
         assert (await c.client.get_run(run.name)).state is RunState.SUCCEEDED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("overlap", "on_slow_host"),
     [

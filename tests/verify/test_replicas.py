@@ -29,6 +29,7 @@ async def failures(read, leader="n1", nodes=("n1", "n2", "n3"), **options):
     return list(replicas_agree(History(0, Bounds(0), replicas=replicas)))
 
 
+@pytest.mark.slow
 async def test_real_nodes_that_are_stuck_or_diverged_are_detected(tmp_path):
     cluster = Cluster(tmp_path, ["n1", "n2", "n3"], SETTINGS, relayed=True)
     digest, index = (

@@ -96,6 +96,7 @@ def test_output_and_exit_code_are_returned() -> None:
     assert result["duration_ms"] >= 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "kind"),
     [("echo why; exit 3", "exit-code-3"), ("kill -9 $$", "signal-9"), ("no-such", "exit-code-127")],

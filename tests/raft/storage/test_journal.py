@@ -223,6 +223,7 @@ def test_a_missing_segment_is_named(tmp_path, missing):
     assert caught.value.path == files[missing + 1]
 
 
+@pytest.mark.slow
 def test_without_a_watermark_a_cut_at_any_byte_keeps_every_group_before_it(tmp_path):
     states = filled(tmp_path / "j", 3)
     [file] = (tmp_path / "j").glob("*.seg")
@@ -266,6 +267,7 @@ def test_a_tail_of_unwritten_sectors_is_repaired(tmp_path):
     assert file.stat().st_size == SEGMENT
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_is_named_with_file_and_offset(tmp_path):
     states = filled(tmp_path / "j", 4)
     [file] = (tmp_path / "j").glob("*.seg")

@@ -61,6 +61,7 @@ async def test_only_a_confirmed_leader_rejects_a_token(teams_on_three, monkeypat
         assert (await teams.holder(new_token(), node).error("WhoAmI")).reason == "NO_LEADER"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["revocation", "expiry", "roles"])
 async def test_access_changes_close_streams_on_every_node(teams_on_three, change):
     teams = teams_on_three
