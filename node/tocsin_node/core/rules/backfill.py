@@ -219,7 +219,7 @@ def begin_backfill(state: State, command: BeginBackfill) -> Result:
     if (refused := cannot_begin(state, command)) is not None:
         return refused
     if state.index in state.wide:
-        # The log index is the id, and another bulk operation already has it.
+        # A bulk operation's id is its log index, so an entry can begin only one.
         return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     at_once = min(max(command.at_once, 1), AT_ONCE_MAX)
     order = Order(command.name, command.from_ms, command.to_ms, at_once, command.again)

@@ -140,7 +140,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
 
 
 def start_parent(state: State, run: Run, family: Family) -> Run:
-    """Makes a parent an active run of its job. Its token only records that it has begun."""
+    """Makes a parent an active run of its job. Its `last_token` only marks it as started."""
     own, index = state.run_indexes[run.job], state.index
     if own.active and state.pauses:
         holds.make_way(state, own, run)
@@ -457,7 +457,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
 
 
 def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
-    """Whether a request by filter, first applied at `index`, still has to change a run.
+    """Whether a cancel or retry by filter, begun at log `index`, has yet to change a run.
 
     This excludes runs that were created later, and retried runs that have ended again.
     """
@@ -628,7 +628,10 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
 
 
 def _count_streak(state: State, run: Run) -> int:
-    """The number of failed runs in a row that this run extends, or ends by succeeding."""
+    """Updates and returns the job's count of failed runs in a row, for a run that has ended.
+
+    A success resets the count, and returns its value before the reset.
+    """
     if run.state is RunState.SUCCEEDED:
         return state.streaks.pop(run.job, 0)
     if run.state is not _FAILED or state.schema < 6:

@@ -8,8 +8,9 @@ An ordinary run is recorded when it is evicted. A backfill or a retry by hand is
 ends, as is a run that ends after one of those, so that the last run to end decides, in whatever
 order the runs are evicted.
 
-A covered time without a result of its own has that of its covering run. This is not always the
-result of that run's nominal time, because `backfill --again` replaces one time only.
+A coalesced occurrence with no result of its own takes the result of the run that covered it. That
+can differ from the result of the covering run's own occurrence, because `backfill --again` replaces
+the result of a single occurrence.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def _inferred(state: State, job: Job, time_ms: int) -> RunState | None:
 
 
 def _covering_result(state: State, job: Job, time_ms: int) -> RunState | None:
-    """The result of the run that is named after a time, for the other times that it covers."""
+    """The result that the run of `time_ms` gives to the other occurrences that it covers."""
     if (run := state.runs.get(f"{job.name}/{utc_name(time_ms)}")) is not None:
         return run.state
     stored = state.retention.results.get(job.name)
@@ -108,7 +109,10 @@ def _covering_result(state: State, job: Job, time_ms: int) -> RunState | None:
 
 
 def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState | None) -> None:
-    """Stores a covering run's result if it would be lost, for as long as the ledger names it."""
+    """Saves a covering run's result separately if it could no longer be looked up.
+
+    It is kept for as long as the ledger has occurrences that this run covered.
+    """
     if state.schema < 7 or job.deleted or _covering_result(state, job, time_ms) is result:
         return
     ranges = state.ledger[job.name].ranges
@@ -120,7 +124,7 @@ def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState
 
 
 def _floor_ms(state: State, job: Job) -> int:
-    """The result of every run with a nominal time after this one is known."""
+    """The job's result floor: every run with a later nominal time has a known result."""
     retention = state.retention
     floor = retention.since_ms if job.uid <= retention.since_index else -1
     stored = retention.results.get(job.name)
@@ -128,7 +132,7 @@ def _floor_ms(state: State, job: Job) -> int:
 
 
 def begin_results(state: State) -> None:
-    """Call when schema 6 begins: runs that were evicted before may have failed."""
+    """Starts recording results, at schema 6. Runs evicted earlier have unknown results."""
     if state.jobs:
         state.retention.begin((state.index, state.time_ms))
 
@@ -139,8 +143,8 @@ def rerun_ended(state: State, run: Run) -> None:
     if state.schema < 6 or time_ms is None:
         return
     if _is_again(run):
-        # One that was cancelled before it could start has changed nothing.
-        is_failed = state.schema >= 7 and run.state is RunState.FAILED  # perhaps for its needs
+        # A run that was cancelled before it could start leaves the old result in place.
+        is_failed = state.schema >= 7 and run.state is RunState.FAILED  # even without starting
         if (run.last_token or is_failed) and state.ledger[run.job].range_at(time_ms) is not None:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
@@ -164,7 +168,7 @@ def first_run_ended(state: State, run: Run) -> None:
 
 
 def _forget_covered(state: State, run: Run) -> None:
-    """Lets every time that a run covers follow it again, including those that ran on their own."""
+    """Drops the separate results of a run's covered occurrences, so they take the run's."""
     stored, ledger = state.retention.results.get(run.job), state.ledger[run.job]
     for time_ms in stored.times() if stored else ():
         kept = ledger.range_at(time_ms)
@@ -179,7 +183,7 @@ def covering_run_evicted(state: State, run: Run) -> None:
 
 
 def run_evicted(state: State, run: Run) -> None:
-    """Records a run that was just removed. Needed for a success only up to `since_ms`."""
+    """Stores a removed run's result. A success needs this only up to `Retention.since_ms`."""
     time_ms = run.nominal_time_ms
     if state.schema < 6 or time_ms is None or run.cause is Cause.CHILD:
         return
@@ -214,7 +218,10 @@ def _reads_as_success(state: State, name: str, time_ms: int) -> bool:
 
 
 def _is_old_success(state: State, run: Run) -> bool:
-    """Of the successes from before an upgrade, only each job's newest is worth a record."""
+    """Whether a run succeeded, and its job has other runs and a later time in its ledger.
+
+    Of the successes from before results were recorded, only each job's newest is stored.
+    """
     return (
         run.state is RunState.SUCCEEDED
         and bool(state.run_indexes[run.job].runs)
@@ -223,7 +230,7 @@ def _is_old_success(state: State, run: Run) -> bool:
 
 
 def _was_skipped(state: State, name: str, time_ms: int) -> bool:
-    """True of a run that missed its start deadline: the ledger already has its outcome."""
+    """Whether the ledger shows a time as SKIPPED, as after a missed start deadline."""
     found = state.ledger[name].range_at(time_ms)
     return found is not None and found.outcome is Outcome.SKIPPED
 
