@@ -14,7 +14,7 @@ from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
 PERIOD_MS = 1_000
-# Ping period until a member first answers. It is shorter because a new cluster waits for this.
+# Ping period until a member first answers. It is short because a new cluster waits for answers.
 EAGER_PERIOD_MS = 100
 # How long a member's reported fitness stays valid.
 FRESH_MS = 5_000
@@ -111,7 +111,7 @@ class ClockPings:
                 self._core.send(peer, {"type": "clock_ping", "sent": now_ms})
 
     def forget(self, node: Any) -> None:
-        """Drops the answer from an earlier link: the member may have restarted since."""
+        """Drops a member's last answer when its link changes, as it may have restarted since."""
         self._answers.pop(node.id, None)
 
     def handle_ping(self, node: Any, message: Message) -> None:

@@ -1,8 +1,8 @@
 """Makes all members compute a state digest, or take a checkpoint, after the same log entry.
 
-The leader names its last entry. Links keep messages in order, so a follower reads the request
-before any later entry, and cannot have applied past it. Nothing enters the log. A request that is
-lost or comes late only leaves that member without a digest.
+The leader's request names the index of its last entry. Links keep messages in order, so a follower
+reads the request before any later entry, and cannot have applied past it. Nothing enters the log. A
+request that is lost or comes late only leaves that member without a digest.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ class Comparison:
     """Sends and serves requests for a digest or checkpoint at a given log index.
 
     Attributes:
-        newest: the last digest that this node was asked for.
+        newest: the most recently requested digest; its value is empty until it is computed.
 
     Args:
         form: returns the version of the state's encoding.
         digest: captures the state before it returns, and hashes it in the background.
-        checkpoint: takes a checkpoint after this entry, which was applied last.
+        checkpoint: takes a checkpoint (a periodic snapshot) at the given index, just applied.
         checkpoint_index: the log index of the snapshot that the node started from.
     """
 
@@ -60,7 +60,7 @@ class Comparison:
         self._form = form
         self._digest = digest
         self._checkpoint = checkpoint
-        self._wanted: dict[str, int] = {}  # log index by purpose
+        self._wanted: dict[str, int] = {}  # the requested log index for "digest", "checkpoint"
         self._hashing: asyncio.Future[bytes] | None = None
         self._reuse_until = 0.0
         self._checkpoints = deque([checkpoint_index], maxlen=_CHECKPOINTS_KEPT)
@@ -78,11 +78,12 @@ class Comparison:
         self._may_realign = True
 
     def note_peer_checkpoint(self, index: int) -> None:
-        """On the leader: lines the checkpoints up again if a peer took one at another entry.
+        """On the leader: requests a common checkpoint if a peer took one at a different index.
 
-        A node counts from the snapshot that it was sent or started from, which may lie between
-        checkpoints. With different `snapshot_every` settings they never line up, so this happens
-        at most once for each of the leader's own checkpoints.
+        A node counts entries towards its next checkpoint from the snapshot that it received or
+        started from, which may lie between the leader's checkpoints. Nodes with different
+        `snapshot_every` settings never stay aligned, so the leader asks at most once for each of
+        its own regular checkpoints.
         """
         is_known = self._checkpoints[0] < index <= self._core.applied_index()
         is_other = is_known and index not in self._checkpoints
@@ -91,7 +92,8 @@ class Comparison:
             self._ask("checkpoint")
 
     def _ask(self, purpose: Literal["digest", "checkpoint"]) -> None:
-        # Older releases close the link on a new message type, but ignore a digest of form 0.
+        # Sent as a state_digest of form (encoding version) 0, which older releases ignore. They
+        # would close the link on an unknown message type.
         request = {
             "type": "state_digest",
             "index": self._core.last_position()[0],
@@ -107,7 +109,7 @@ class Comparison:
     def handle_request(self, message: Message) -> None:
         purpose, index = message["request"], message["index"]
         if purpose not in ("digest", "checkpoint"):
-            return  # It comes from a newer release.
+            return  # This kind of request comes from a newer release.
         self._wanted[purpose] = index
         if purpose == "digest":
             self.newest = StateDigest(index, self._form())

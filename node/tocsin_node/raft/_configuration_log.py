@@ -1,4 +1,4 @@
-"""Keeps `Members` equal to the last configuration in this node's log, committed or not."""
+"""Keeps `Members` at the last configuration (member list) in the log, committed or not."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from tocsin_node.raft.storage.snapshot import Snapshot
 
 
 class ConfigurationLog:
-    """The configuration of the snapshot that the log builds on, and those in later entries.
+    """Tracks the member list in the latest loaded snapshot, and those in later log entries.
 
     Args:
-        forbid_downgrade: called before an entry reaches the disk, as release 0.1.0 would skip it.
+        forbid_downgrade: makes release 0.1.0 refuse the data folder. It is called before a
+            membership entry reaches the disk, because that release would skip the entry.
     """
 
     def __init__(
@@ -28,7 +29,7 @@ class ConfigurationLog:
         self._later: list[tuple[Configuration, int]] = []  # each with the term of its entry
 
     def load(self, snapshot: Snapshot | None) -> None:
-        """Rebuilds everything, at startup and after a snapshot is installed."""
+        """Rereads the configurations from the snapshot and log, at startup or after an install."""
         if snapshot is not None:
             self._base = snapshot.configuration or self._members.founding
             self._base_index = snapshot.at
@@ -51,7 +52,7 @@ class ConfigurationLog:
             self._members.use(latest)
 
     def at(self, index: int) -> Configuration | None:
-        """The configuration in force at an applied index; None for the founders."""
+        """Returns the configuration at an applied index; None if it is still the founding one."""
         earlier = (found for found, _ in reversed(self._later) if found.index <= index)
         found = next(earlier, self._base)
         return found if found.index else None

@@ -2,8 +2,8 @@
 
 It depends on private parts of one PySyncObj release, so other releases are refused. It overrides:
 - the apply step, so that nothing is unpickled;
-- the command queue: nothing is forwarded, and the next batch is appended right after apply, so one
-  message carries both the batch and the new commit index;
+- the command queue: no command is forwarded to the leader, and the next batch is appended right
+  after apply, so one message carries both the batch and the new commit index;
 - becoming leader, so that the no-op entry is durable before it counts towards a quorum;
 - sending entries, to respect each link's send window and avoid pickled chunks;
 - elections (to add pre-vote), log compaction (off) and the transport (replaced).
@@ -51,7 +51,7 @@ REGULAR = b"\x00"
 
 # Maximum entry bytes per message. PySyncObj would send a larger entry in pickled chunks.
 APPEND_BYTES_MAX = 8 * 1024 * 1024
-# Limit per peer and pass, so that a peer that is far behind does not delay the others.
+# Bytes sent to one peer in one engine pass, so that a lagging peer does not delay the others.
 SEND_BYTES_PER_PASS = 512 * 1024
 # How long the leader waits for a batch to carry a new commit index, before sending it alone.
 COMMIT_NOTICE_DELAY_S = 0.005
@@ -62,7 +62,7 @@ APPLY_SLICE_S = 0.004
 APPLY_ENTRIES_MAX = 1_000  # per pass; a starting node may have a very long backlog
 # Range of the random delay before an election after the link to the leader closes.
 LOST_LEADER_S = (0.01, 0.1)
-DEADLINE_MARGIN_S = 0.002  # the library acts only once a deadline has passed
+DEADLINE_MARGIN_S = 0.002  # added to sleeps, as PySyncObj acts only after a deadline has passed
 _NEVER = 2**62
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
@@ -219,7 +219,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     # constructor reads every attribute of its class before the object is complete.
 
     def now(self) -> float:
-        """The clock of the library's own deadlines, in seconds."""
+        """Returns the monotonic time, in seconds, that PySyncObj uses for its deadlines."""
         return float(_syncobj.monotonicTime())
 
     def state(self) -> int:
@@ -309,7 +309,10 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 self.configurations.update(entries)
 
     def _is_from_outsider(self, node: PeerNode, kind: str) -> bool:
-        """Whether a reply must be ignored. Requests never are: the sender's log may be newer."""
+        """Whether this is a vote from a non-voter or an ack from a non-member, which is ignored.
+
+        Requests are never ignored, because the sender's log may have a newer member list.
+        """
         if kind == "response_vote":
             return node not in self.members.voting_peers
         return kind in ("next_node_idx", "snapshot_ack") and node not in self.members.peers
@@ -318,7 +321,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         old, self._configuration = self._configuration, self.members.configuration
         if old is self._configuration:
             return
-        # The library counts these nodes for elections, commits and stepping down.
+        # PySyncObj counts these nodes for elections, commits and stepping down.
         self._SyncObj__otherNodes = set(self.members.voting_peers)
         for node in self.members.other_known_nodes():
             if node not in self.members.peers:
@@ -330,14 +333,17 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             if node.id not in old.voters:
                 self._SyncObj__lastResponseTime[node] = self.now()
         if self.is_candidate():
-            self.step_down()  # A snapshot was installed; the votes so far are from other voters.
+            self.step_down()  # An installed snapshot changed the voters, so the votes are void.
 
     def _start_replication(self, node: PeerNode) -> None:
         self._SyncObj__raftNextIndex[node] = self._journal.last_index + 1
         self._SyncObj__raftMatchIndex[node] = 0
 
     def _is_without_vote(self, node: PeerNode, message: Message) -> bool:
-        """Handles a message that cannot count because a node is rejoining; False for others."""
+        """Handles a vote or ack that must not count because this node or the peer is rejoining.
+
+        Returns whether the message was handled here.
+        """
         kind = message["type"]
         if self.rejoin.rejoining and kind in ("request_vote", "pre_vote", "timeout_now"):
             if kind == "request_vote":
@@ -404,7 +410,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         held = self.rejoin.match_index(node)
         self.rejoin.linked(node, rejoining=False)
         if held is not None and self.is_leader() and node in self.members.peers:
-            # Its acks count from now on, but only up to this node's durable index, because
+            # The peer's acks count from here on, but only up to this node's durable index, because
             # PySyncObj assumes that the leader's own copy is stored.
             self._SyncObj__raftMatchIndex[node] = min(held, self._journal.durable_index)
             self._hooks.on_progress()
@@ -489,7 +495,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return majority_holds > self.commit_index() or self.has_backlog()
 
     def has_work(self) -> bool:
-        """Whether a pass would find something to commit, to send or to apply."""
+        """Whether an engine pass would find something to commit, to send or to apply."""
         return self.applied_index() < self.commit_index() or self.can_advance()
 
     def time_to_deadline(self) -> float:
@@ -581,7 +587,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self._commit_unsent
             and self._links.loop.time() < self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
         ):
-            # A batch announced the commit that set this timer, and a later commit is pending.
+            # The commit that set this timer has gone out with a batch. Wait the full delay for the
+            # later commit that is still unannounced.
             until = self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
             self._commit_timer = self._links.loop.call_at(until, self._send_commit)
         elif self._commit_unsent:
@@ -619,7 +626,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
         if self.next_index(node) <= self._journal.first_index:
-            return  # A heartbeat could not name the previous entry.
+            return  # The previous entry, which even a heartbeat must name, is compacted.
         budget = SEND_BYTES_PER_PASS
         heartbeat = True
         clock = None if self._clock is None else self._clock.heartbeat_ms()
@@ -666,10 +673,11 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         self._replication = ReplicationMonitor(self.now())
-        for node in self.members.peers:  # The library leaves out a learner.
+        for node in self.members.peers:  # PySyncObj would initialise only the voters.
             self._start_replication(node)
         super()._SyncObj__onBecomeLeader()
-        # The same pass may count this node's copy of the no-op entry, so it must be durable.
+        # PySyncObj may count this node's copy of the new term's no-op entry towards a quorum before
+        # this tick ends, so the entry must be durable first.
         try:
             self._journal.sync()
         except JournalFull:

@@ -1,4 +1,4 @@
-"""Opens TCP connections to a peer whose name may resolve late, change, or have dead records."""
+"""Opens TCP connections to a peer whose DNS records may appear late, change or be dead."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 from tocsin_node.runtime.tasks import spawn
 
 CONNECT_TIMEOUT_S = 4.0
-NEXT_RECORD_DELAY_S = 0.25  # how long a record is tried alone before the next one joins it
+NEXT_RECORD_DELAY_S = 0.25  # wait before also trying the next DNS record, in parallel
 RESOLVE_PERIOD_S = 1.0
 
 

@@ -11,7 +11,7 @@ logger = logging.getLogger("tocsin_node.raft.engine")
 
 
 class LeaderEvents:
-    """Remembers what subscribers last heard, and sends them each difference."""
+    """Remembers the leadership state last published, and sends subscribers each change to it."""
 
     def __init__(self, node_id: str) -> None:
         self.subscribers: list[Callable[[LeaderEvent], None]] = []

@@ -1,8 +1,9 @@
 """Keeps founders on new data folders from creating a second cluster.
 
-A founder's folder is new until every other founder has accepted it. Each of them remembers the
-first folder that it met for that id, so a wiped founder is refused by any that kept its own. A
-new folder that is refused stops its node, and stays refused. See docs/internals/raft.md.
+A founder's folder is new until every other founder has accepted it. Each node remembers the data
+folder that it first saw for each peer id, so a founder whose disk was wiped is refused by any peer
+that still has its data. If a new folder is refused, its node stops and cannot start on it again.
+See docs/internals/raft.md.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Founding:
         members.listeners.append(self._confirm)
 
     def may_stand(self) -> bool:
-        """Whether this node may start an election. A term shows that another node has done so."""
+        """Whether this node may start an election. It may once any node has (the term is not 0)."""
         if not self._folder.is_new or self._term():
             return True
         if not self._needs_all:
@@ -68,7 +69,7 @@ class Founding:
         self._confirm()
 
     def refused_by(self, peer_id: str, reason: str) -> None:
-        """Raises FolderRefused if this node's folder is new. An established node keeps running."""
+        """Handles a peer's refusal: raises FolderRefused if this node's folder is still new."""
         if self._folder.is_new:
             reason = f"{peer_id} reports {reason}"
             with contextlib.suppress(OSError):  # The node stops in any case.

@@ -4,7 +4,7 @@ A frame is a length (4 bytes, big-endian), a type byte and a msgpack map. The le
 bytes that follow, and is checked before the body is buffered. An unknown type or a body that does
 not match its type raises BadFrame. This module reads no sockets and unpickles nothing.
 
-To add a message type: a TypedDict with its fields, and a line in `_TYPES` with a new code.
+To add a message type, add a TypedDict with its fields, and a line in `_TYPES` with a new code.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-# PySyncObj's slices can hold two entries of the maximum size (4 MiB); the rest is for framing.
+# One message can hold two log entries of the maximum size (4 MiB); the rest is for framing.
 FRAME_BYTES_MAX = 9 * 1024 * 1024
 # Frame limit until the peer has identified itself.
 HELLO_BYTES_MAX = 4096
@@ -49,8 +49,12 @@ class LogState(msgspec.Struct):
 class Progress(msgspec.Struct):
     """Lower bounds on what one data folder has stored.
 
-    `voted` and `acked`, the highest index that it acknowledged, refer to `term`. `committed` is the
-    highest committed index that it stored in any term.
+    Attributes:
+        folder: the data folder's random ID.
+        term: the latest term that the node is known to have reached.
+        voted: whether it voted in `term`.
+        acked: the highest log index that it acknowledged in `term`.
+        committed: the highest committed log index that it stored, in any term.
     """
 
     folder: ShortText
@@ -63,14 +67,21 @@ class Progress(msgspec.Struct):
 class Hello(TypedDict):
     """The first frame in each direction, which identifies the sender.
 
-    `folder`, `starts` and `start` are its Incarnation (datadir.py), which distinguishes it from
-    another process with the same id. `schema` is the newest command schema that it supports.
-    `incarnation` identifies the restore that created the cluster, if any, and `backup` the file
-    used. `rejoining`: it lost its disk and has no vote. `first_index`: its log's initial index; 0
-    if unknown. `members`: the founders' ids, sorted. `log` and `stored` (as in Ping) describe the
-    sender's disk; `expects` is its record of the receiver's (see _rollback.py). `new`: the sender
-    waits for a first message as proof that it was accepted (see _founding.py). `shard` is absent
-    for shard 0.
+    Attributes:
+        folder: the random ID of the sender's data folder.
+        starts: how many times a node has started on that folder.
+        start: a random ID of the current start, which tells two copies of a folder apart.
+        schema: the newest command schema that the sender supports.
+        incarnation: the cluster's incarnation; empty if the cluster was never restored.
+        rejoining: whether the sender lost its disk and has no vote yet.
+        first_index: the index at which the sender's log began; 0 if unknown.
+        members: the founders' ids, sorted.
+        log: the sender's term, vote and last log entry.
+        stored: the highest committed index on the sender's disk.
+        expects: what the sender knows that the receiver has stored (see _rollback.py).
+        backup: the fingerprint of the backup that the cluster was restored from, if any.
+        new: whether the sender needs a message as proof that it was accepted (see _founding.py).
+        shard: the sender's shard; absent for shard 0.
     """
 
     protocol: Count
@@ -93,7 +104,7 @@ class Hello(TypedDict):
 
 
 class Refused(TypedDict):
-    """Sent once before closing, so that both logs name the reason.
+    """The reason for a refusal, sent before the link is closed so that both nodes can log it.
 
     `established`: the sender has taken part in a cluster, or was restored from a backup.
     """
@@ -104,7 +115,7 @@ class Refused(TypedDict):
 
 
 class AppendEntries(TypedDict):
-    """`clock` is cluster time when it was sent (UTC milliseconds), if the leader knows it."""
+    """Log entries or a heartbeat. `clock` is the leader's cluster time (UTC ms), if it is known."""
 
     term: Count
     commit_index: Count
@@ -165,7 +176,7 @@ class PreVoteReply(TypedDict):
 
 
 class Ping(TypedDict):
-    """Round 0 is a keep-alive. Other rounds confirm that the leader of `term` still leads.
+    """Asks a peer to confirm that the leader of `term` still leads. Round 0 is only a keep-alive.
 
     `stored` is the highest committed index on the sender's disk.
     """
@@ -182,9 +193,10 @@ class Pong(TypedDict):
 
 
 class RejoinReady(TypedDict):
-    """A rejoining node is linked to every member, so no earlier process with its id still is.
+    """Tells the leader that the sender, which is rejoining, is linked to every member.
 
-    `configuration` is the log index of the member list that it used.
+    That proves that no earlier process with the sender's id is still linked to one. `configuration`
+    is the log index of the member list that the sender used.
     """
 
     term: Count

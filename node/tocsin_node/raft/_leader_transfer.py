@@ -58,7 +58,8 @@ class LeaderTransfer:
     """Transfers this node's leadership to another member.
 
     Args:
-        confirm: waits, up to a timeout, for a new leadership round; returns its number.
+        confirm: waits, up to a timeout, until a majority has answered a new round of pings (see
+            _read_index.py); returns the round's number.
         turn: waits for the end of the engine's next pass.
         not_leader: builds the error that names the current leader.
         resume: called when proposals may be appended again.
@@ -214,7 +215,8 @@ class LeaderTransfer:
                 self._core.step_down()
                 self._core.hand_over_to(target)
                 return
-            # The entry in flight, the new term, the vote and its watermark each take a sync.
+            # Allow for the slow syncs of the entry in flight, the new term, this node's vote and
+            # the journal's watermark file.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
             leave = self._transfer_automatically([reason], target.id, timeout)
             self._automatic = spawn(leave, "handing over leadership")

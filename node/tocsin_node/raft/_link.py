@@ -92,7 +92,7 @@ class LinkOwner(Protocol):
 class _Step(enum.Enum):
     """The state of a connection."""
 
-    PEEK = enum.auto()  # The first byte says whether the caller speaks TLS.
+    PEEK = enum.auto()  # Waiting for the first byte, which shows if the peer uses TLS.
     HANDSHAKE = enum.auto()
     HELLO = enum.auto()
     OPEN = enum.auto()
@@ -114,7 +114,7 @@ class PeerLink:
         self.incarnation: Incarnation | None = None
         self.certified: NodeName | None = None
         self.certificate = b""  # the peer's, in PEM
-        self.outdated = False  # the peer must prove its identity again
+        self.outdated = False  # the peer's CA is no longer trusted, so the link must be reopened
         self.confirmed = False
         self.remote = _remote(sock)
         self._transport = transport

@@ -22,7 +22,7 @@ from tocsin_node.raft.errors import (
 )
 from tocsin_node.runtime.tasks import spawn
 
-MEMBERS_MAX = 8  # the largest cluster, and one more while a node is being replaced
+MEMBERS_MAX = 8  # seven voters, plus one member while a node is being replaced
 PROMOTION_TIMEOUT_S = 5.0
 HANDOVER_TIMEOUT_S = 3.0
 
@@ -33,14 +33,14 @@ Record = Callable[[], Awaitable[object]]
 
 
 class MembershipChanges:
-    """Checks and appends configurations. Repeating a change that is already made succeeds.
+    """Checks membership changes and appends them to the log. Repeating a change succeeds.
 
     `add` and `remove` return once the change is committed. They raise ChangeRefused, NotLeader or
     TransferFailed if nothing entered the log, and OutcomeUnknown otherwise.
 
     Args:
         answer_s: how long members get to show that they are up and have the log.
-        confirm: waits, for at most this many seconds, for a leadership round.
+        confirm: waits, for at most this many seconds, until a majority confirms this leader.
         turn: waits for the end of the engine's next pass.
     """
 
@@ -79,11 +79,11 @@ class MembershipChanges:
         await self._change(lambda old: _added(old, node_id, addresses), timeout, record)
 
     async def remove(self, node_id: str, *, timeout: float, record: Record | None = None) -> None:
-        """Removes a member. Asked to remove itself, a leader hands over and raises NotLeader."""
+        """Removes a member. To remove itself, a leader hands over and raises NotLeader instead."""
         await self._change(lambda old: _removed(old, node_id), timeout, record)
 
     def waiting_for(self, node_id: str) -> str:
-        """Why a learner or a rejoining member does not count yet; empty for any other."""
+        """Why a learner or a rejoining member has no vote yet; empty for a member that has one."""
         core, node = self._core, self._members[node_id]
         if node_id in self._members.committed.voters and core.has_vote(node):
             return ""
@@ -157,7 +157,7 @@ class MembershipChanges:
         )
 
     async def _hand_over_if_removed(self, new: Configuration) -> None:
-        # The library always counts the leader's own copy.
+        # PySyncObj always counts the leader towards a quorum, so a leader cannot remove itself.
         if self._members.own.id not in new.voters:
             await self._leader_transfer.transfer(None, HANDOVER_TIMEOUT_S)
             raise self._not_leader()
@@ -186,7 +186,7 @@ class MembershipChanges:
         return core.is_connected(node) and core.has_vote(node) and stored >= index
 
     async def _until(self, condition: Callable[[], bool], term: int, deadline: float) -> bool:
-        """Waits for a condition while this node leads the term; False at the deadline."""
+        """Returns whether the condition holds by the deadline. Raises NotLeader if deposed."""
         self._check_leads(term)
         while not condition() and self._core.now() < deadline:
             await self._turn()

@@ -23,9 +23,9 @@ class _Subscription:
 
 
 class LoopPoller:
-    """PySyncObj's Poller interface over add_reader and add_writer.
+    """Implements PySyncObj's Poller interface with the event loop's add_reader and add_writer.
 
-    Errors need no bit of their own: the loop reports a broken socket as readable and writable, and
+    Socket errors need no event bit: the loop reports a broken socket as readable and writable, and
     the connection then finds the error. An exception out of a callback goes to `on_error`, because
     asyncio would only log it and carry on with a half-processed message.
     """

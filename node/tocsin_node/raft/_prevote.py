@@ -1,7 +1,7 @@
-"""Pre-vote: a node polls its peers before an election, so one that cannot win raises no term.
+"""Pre-vote: a node polls its peers before an election, so one that cannot win starts no term.
 
-A pre-vote changes no state at either end. A node refuses it if it heard from a leader recently, so
-a node that returns from a partition cannot depose the leader.
+A pre-vote changes no state at either end. A node refuses a pre-vote if it heard from a leader
+recently, so a node that returns from a partition cannot depose the leader.
 
 An unfit node (full disk, wrong clock) waits for the others to try first. If none wins, it starts an
 election itself, because an unfit leader is better than none.
@@ -67,7 +67,7 @@ class PreVote:
         self._due_at: float | None = None
 
     def heard_leader(self) -> None:
-        """To be called with each message of the current term's leader."""
+        """Records a message from the current leader, and abandons any pre-vote in progress."""
         self._heard_leader_at = self._core.now()
         self._due_at = None
         self._round_term = 0
@@ -148,7 +148,8 @@ class PreVote:
         theirs, ours = (message["last_log_term"], message["last_log_index"]), (term, index)
         if theirs != ours or not self._fit():
             return theirs >= ours
-        # This node is fit and its log is equally good, so it could win itself and may be selective.
-        # After DOUBT_TIMEOUTS, a distrusted leader is better than none.
+        # This node is fit and its log is equally good, so it could win itself. It therefore refuses
+        # a candidate that reports itself unfit. It also refuses one whose clock or tzdata it
+        # distrusts, but only for DOUBT_TIMEOUTS, as such a leader is better than none.
         in_time = core.now() - self._heard_leader_at < DOUBT_TIMEOUTS * self._timeout_s[1]
         return bool(message["fit"]) and not (in_time and self._doubts(node, message))

@@ -1,7 +1,7 @@
 """What each member is known to have stored, and the file that keeps it across restarts.
 
-Every value is a lower bound, so a stale or missing file can only hide a rollback. It can never
-cause a healthy node to be refused.
+Every value is a lower bound, so a stale or missing file can only let a loss of data go unnoticed.
+It can never cause a healthy node to be refused.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ def describe_loss(known: Progress, log: LogState) -> str:
         return f"it is in term {log.term}, but had reached term {known.term}"
     # A later leader may remove acknowledged entries that were never committed.
     required = known.acked if log.term == known.term else 0
-    # An entry of a later term shows that the cluster has moved on with this log. If that lost
-    # committed entries, the nodes that still have them stop with LogConflict.
+    # Committed entries are required too, unless the log has an entry of a later term, which shows
+    # that the cluster has continued with this log. If that lost committed entries, the nodes that
+    # still have them stop with LogConflict.
     if log.last_term <= known.term:
         required = max(required, known.committed)
     if log.last_index < required:

@@ -2,8 +2,8 @@
 
 One batch is in flight at a time. A batch closes at `max_batch_ops` or `max_batch_bytes`; a larger
 operation gets its own entry. A lone request never waits. After a batch of several operations, the
-next is held for up to 2 ms, or until it is as large as the last. During a herd (many jobs due at
-once) it is held longer, because each entry costs every process a wake-up and cold CPU caches.
+next batch waits for up to 2 ms, or until it has as many. During a herd (many jobs due at once) it
+waits longer, because each entry costs every process a wake-up and cold CPU caches.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ HERD_BYTES = 12 * 1024
 # work. An API request that arrived during the apply needs this many iterations to be read.
 ANSWER_DELAY_TURNS = 5
 # gRPC needs about six loop iterations to accept a call, so calls queue up when iterations are long.
-# A herd therefore pauses after each entry while calls arrive at most this far apart.
+# After each herd batch, proposals therefore pause while API calls arrive at most this far apart.
 CALL_GAP_S = 0.003
 # The longest such pause, which is about the time that processing one entry takes.
 CALL_PAUSE_S = 0.030
@@ -50,7 +50,7 @@ class Proposal(msgspec.Struct, eq=False):
         if self.future.done():
             return
         if not self.units_left:
-            self.answer()  # it was applied in time
+            self.answer()  # The proposal was applied in time; only its answer was delayed.
             return
         if self.logged:
             error: RaftError = OutcomeUnknown(f"appended, but not committed within {timeout:g} s")
@@ -226,7 +226,7 @@ class Proposals:
             proposal.units_left -= 1
             if proposal.units_left == 0:
                 self._settled.append(proposal)
-        if self._hold_timer is not None:  # left from a hold that ended early
+        if self._hold_timer is not None:  # The batch was appended before its timer fired.
             self._hold_timer.cancel()
             self._hold_timer = None
         self._last_batch_ops = batch.ops
@@ -239,7 +239,7 @@ class Proposals:
         self._hold_until = self._loop.time() + hold_s if batch.ops > 1 else 0.0
 
     def _pause(self, until: float) -> None:
-        """Holds back the answers and the next batch while calls keep arriving."""
+        """Delays the proposers' results and the next batch while API calls keep arriving."""
         now = self._loop.time()
         if self.call_arrived and now < until:
             self.call_arrived = False

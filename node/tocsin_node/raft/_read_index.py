@@ -58,7 +58,7 @@ class Rounds:
 
     @property
     def begun(self) -> int:
-        """Number of the newest round."""
+        """The number of the most recently started round."""
         return self._begun
 
     def join(self, future: asyncio.Future[int]) -> None:
@@ -98,7 +98,7 @@ class Rounds:
 
     def handle_ping(self, node: Any, message: Message) -> None:
         if message["round"] == 0:
-            return  # It only keeps the link alive.
+            return  # Round 0 is a keep-alive and needs no answer.
         term = self._core.current_term()
         if message["term"] == term:
             answer = {"type": "pong", "term": term, "round": message["round"]}

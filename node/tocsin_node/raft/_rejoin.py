@@ -5,17 +5,17 @@ it receives the log but does not campaign or vote, and its acks do not count. Th
 its vote when all of these hold (see docs/internals/raft.md):
 
 - The node has linked to every other member, so no earlier process with its id is still linked.
-- In a later leadership round, every other member has answered in the leader's term, and those with
-  a vote form a majority without the node. So no later leader exists, and no candidate still holds a
-  vote that the node cast and forgot.
+- In a later round of pings (_read_index.py), every other member has answered in the leader's term,
+  and those with a vote form a majority without the node. So no later leader exists, and no
+  candidate still holds a vote that the node cast and forgot.
 - The node has stored the leader's log as it was after that round. So it again holds every entry
   that was committed with the help of its lost acks.
 
 A new member is admitted in the same way. "Every member" refers to one committed configuration, and
 the steps start again when that changes.
 
-The node then records a vote for this leader in this term, and announces its vote on the existing
-links. It does not reconnect, because a closed link looks like a failed node.
+The node then records a vote for this leader in this term, and announces on the existing links that
+it can vote again. It does not reconnect, because a closed link looks like a failed node.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Rounds(Protocol):
 
 @dataclass
 class _Admission:
-    """The leader's progress in readmitting one node. Every other member must answer `round`."""
+    """The leader's progress in readmitting one node. `round` is the ping round all must answer."""
 
     term: int
     round: int
@@ -139,7 +139,7 @@ class Rejoin:
         self._match[node.id] = (self._core.current_term(), max(known, index))
 
     def pump(self) -> None:
-        """Runs in every pass: requests this node's readmission, and advances that of its peers."""
+        """Requests this node's readmission, and advances that of its peers. Called in each pass."""
         if self.rejoining:
             self._send_ready()
         for node in self._members.peers:
@@ -196,7 +196,7 @@ class Rejoin:
         return voters >= self._members.quorum
 
     def handle_admit(self, node: Any, message: Message) -> None:
-        """The leader says that this node may vote again."""
+        """Restores this node's vote, if the current leader allows it and the log is durable."""
         core = self._core
         if (
             not self.rejoining

@@ -38,7 +38,7 @@ class ReplicationMonitor:
         self._followers[node_id] = _Follower(now, match_index)
 
     def observe(self, node_id: str, message: Message, last_index: int, now: float) -> None:
-        """Takes a follower's reply to log entries or to a snapshot chunk."""
+        """Updates a follower's progress from its reply to log entries or to a snapshot chunk."""
         follower = self._follower(node_id)
         if message["type"] == "snapshot_ack":
             if message["offset"] > follower.snapshot_offset:

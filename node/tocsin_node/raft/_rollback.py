@@ -2,8 +2,9 @@
 
 Raft assumes that a node never forgets a term, a vote or an entry that it acknowledged. Each node
 therefore records the progress of its peers. When two nodes connect, each hello carries the state
-of the sender's log and its record of the receiver. Both ends then make the same comparison: the
-node that lost data stops, and the other one closes the link. See docs/internals/raft.md.
+of the sender's log and the sender's record of the receiver's progress. Both ends then make the same
+comparison: the node that lost data stops, and the other one closes the link. See
+docs/internals/raft.md.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class RollbackGuard:
 
     @property
     def committed(self) -> int:
-        """The highest index known to be committed and stored here, in this run or an earlier."""
+        """The highest index known to be committed and stored here, now or before a restart."""
         return self._records[self._id].committed
 
     def hello_fields(self, peer_id: str) -> Message:
@@ -113,13 +114,14 @@ class RollbackGuard:
 
     def _record(self, node_id: str, folder: str, *, rejoining: bool) -> Progress:
         known = self._records.get(node_id)
-        # Nothing that a rejoining node stored has been counted, so it is free to lose it.
+        # A rejoining node's record is reset: its acks never counted, so it may lose those entries.
         if known is None or known.folder != folder or rejoining:
             known = self._records[node_id] = Progress(folder)
         return known
 
     def _commit_acked(self, known: Progress) -> None:
-        # An acknowledgement refers to this node's log only in the term that it was given in.
+        # A peer that acknowledged entries which are committed here has stored committed entries.
+        # That holds only in the term of the ack, as a later leader may have replaced them.
         if known.term == self._journal.getCurrentTerm():
             known.committed = max(known.committed, min(known.acked, self.committed))
 
@@ -127,7 +129,8 @@ class RollbackGuard:
         if self._folder.rejoining or expected.folder != self._folder.incarnation.folder:
             return
         if loss := describe_loss(expected, self._log_state()):
-            # Saved, so that a restart while that peer is down does not bring this node back.
+            # Save the peer's record, so that this node also refuses to start while that peer is
+            # down.
             self._records[self._id] = expected
             self.close()
             raise self._rolled_back(loss, f"node {peer.id}")

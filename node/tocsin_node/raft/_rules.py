@@ -2,9 +2,10 @@
 
 PySyncObj alone can lose acknowledged entries in three ways. These rules prevent them:
 
-- A follower holds a successful ack until its entries are durable. A leader counts its own copy, so
-  it parks an ack for entries that it has not synced yet. In both cases an ack without progress is
-  passed on, so that a slow disk does not look like a dead node.
+- A follower delays ("holds") a successful ack until its entries are durable. PySyncObj assumes that
+  the leader's own copy is durable, so a leader sets aside ("parks") a follower's ack until it has
+  synced those entries itself. Meanwhile, an ack that reports no progress is passed on, so that a
+  slow disk does not look like a dead node.
 - Acks carry their term, and an ack from another term is ignored, because the follower may have
   truncated the entry since.
 - A follower never truncates entries that match the leader's. Otherwise a duplicated or reordered
@@ -121,7 +122,7 @@ class MessageRules:
         elif kind == "next_node_idx":
             self._ack(node, message, deliver)
             if not self._core.can_advance():
-                return  # Most acks need no pass, since each peer acknowledges every entry.
+                return  # Nothing to commit or send, as for most acks, so skip the engine pass.
         elif kind == "response_vote":
             self._vote(node, message, deliver)
         elif kind in ("request_vote", "timeout_now"):
@@ -201,7 +202,8 @@ class MessageRules:
                 self._parked[node] = (message, deliver)
             message = message | {"success": False, "reset": False}
         if message["reset"]:
-            # Rejections of later messages are still in flight, and must not raise the next index.
+            # Use the lowest index rejected so far. The follower also rejects the later messages
+            # that were in flight, and those rejections must not raise the next index.
             term, lowest = self._refused.get(node, (0, 0))
             if term == message["term"]:
                 message = message | {"next_node_idx": min(lowest, message["next_node_idx"])}

@@ -19,9 +19,10 @@ STUCK_S = 10.0
 
 @dataclass(frozen=True)
 class Slowness:
-    """The leader's latest sync time, and the peers that were faster in all of the last syncs.
+    """The duration of the leader's latest sync, and the peers that beat all its recent syncs.
 
-    `stuck` means that the sync has not returned yet, so a transfer could not finish either.
+    `stuck` means that the sync has not returned yet, so a leadership transfer could not finish
+    either.
     """
 
     sync_s: float
@@ -40,7 +41,7 @@ class _Sample:
 
 
 class SlowDiskDetector:
-    """Times one entry at a time during one term of leadership.
+    """Measures how long the leader and its peers take to sync a sampled entry, one at a time.
 
     Args:
         peers_holding: ids of the peers that have acknowledged an entry not yet durable here.
@@ -58,7 +59,7 @@ class SlowDiskDetector:
         self._faster.clear()
 
     def observe(self, now_s: float, *, last_index: int, durable_index: int) -> Slowness | None:
-        """To be called often. Returns a result if slowness is sustained or a sync is stuck."""
+        """Returns a result if slowness is sustained or a sync is stuck. Call it often."""
         if self._sample is None:
             if last_index == self._sampled_index:
                 return None

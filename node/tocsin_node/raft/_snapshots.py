@@ -1,10 +1,10 @@
 """Takes, sends, installs and compares snapshots. The file format is in storage/snapshot.py.
 
-A checkpoint is due after a set number of log entries or bytes. That depends only on the log, so
-members with the same options take checkpoints after the same entries. They exchange a digest of the
-state at each checkpoint, and a member that disagrees with a majority stops. A running hash of the
-entries would not do: Raft already keeps logs equal, and it is the resulting state that can diverge.
-The digest is a by-product of encoding the snapshot.
+A checkpoint (a periodic snapshot) is due after a set number of log entries or bytes. That depends
+only on the log, so members with the same options take checkpoints after the same entries. They
+exchange a digest of the state at each checkpoint, and a member that disagrees with a majority
+stops. A running hash of the entries would not do: Raft already keeps logs equal, and it is the
+resulting state that can diverge. The digest is a by-product of encoding the snapshot.
 
 A follower that needs compacted entries is sent the newest snapshot file, with a few chunks in
 flight. Neither end holds the file in memory. The follower verifies it. If the follower asks for the
@@ -55,8 +55,8 @@ WORK_S = 0.0005
 SLEEP_FACTOR = 3
 SLEEP_FACTOR_URGENT = 1  # while a backup, a follower or the next checkpoint is waiting
 SLEEP_MAX_S = 0.2
-# While the process is busy, a snapshot sleeps for SLEEP_MAX_S up to this many more times. Delay is
-# safe because the log is complete, and most herds end within these 30 seconds.
+# While the process is busy, a snapshot sleeps for SLEEP_MAX_S up to this many more times. The delay
+# is safe because the log keeps every entry meanwhile, and most herds end within these 30 seconds.
 BUSY_SLEEPS_MAX = 150
 BUSY_SHARE = 0.15  # the share of one core above which the other threads count as busy
 # A node that has more committed entries than this to apply postpones encoding a snapshot.
@@ -147,13 +147,13 @@ class Snapshots:
             checkpoint_index=kept[0].at if kept else journal.first_index,
         )
         self._busy = False
-        self._overdue = False  # a follower or the next checkpoint waits for this one
+        self._overdue = False  # a follower or the next checkpoint is waiting for a snapshot
         self._failed_at: float | None = None  # when a snapshot could not be written or opened
         self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
         self._verifying = False
         self._replacing = False  # a discarded file is still in the folder
         self._thread_tasks = 0  # tasks running or queued in the snapshot thread
-        # captures in progress
+        # Copies of the state that are in progress, each with the future that receives it.
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()
         self._postponed: tuple[Base, Captured] | None = None  # to write after catching up
         self._transfers: dict[Any, _Transfer] = {}
@@ -169,7 +169,7 @@ class Snapshots:
 
     @property
     def keeps_failing(self) -> bool:
-        """Whether replacing files does not help, so that another node should supply followers."""
+        """Whether snapshot files failed `FAULTS_MAX` times recently, making this node unfit."""
         times = self._fault_times
         return len(times) == FAULTS_MAX and self._core.now() - times[0] < FAULTS_WINDOW_S
 
@@ -204,7 +204,7 @@ class Snapshots:
         copied.add_done_callback(partial(self._guard, partial(self._copied, Base(index, term))))
 
     def _capture(self) -> asyncio.Future[Captured]:
-        """Starts copying the state, one part per pass. No entry is applied until it is done."""
+        """Starts copying the state, a part per engine pass. No entry is applied until it ends."""
         future: asyncio.Future[Captured] = asyncio.get_running_loop().create_future()
         self._copies.append((self._hooks.capture(), future))
         self._on_progress()
@@ -218,8 +218,8 @@ class Snapshots:
     def advance(self) -> None:
         """Copies the next part of the state, and writes a postponed snapshot after catching up.
 
-        Writing is postponed because after a restart every node would be encoding a snapshot while
-        none can serve yet.
+        A node that is behind postpones writing. Otherwise, after a cluster restart, every node
+        would spend time on a snapshot before any of them could serve.
         """
         if self._postponed is not None and not self._is_behind():
             self._write()
@@ -317,7 +317,7 @@ class Snapshots:
     def _may_slow_down(self) -> bool:
         """Whether the snapshot thread may slow down, because nothing is waiting for it.
 
-        The log grows and the captured state stays in memory, so an overdue one is not deferred.
+        An overdue snapshot is not slowed, as the log grows and the state's copy stays in memory.
         """
         return self._thread_tasks <= 1 and not (self._closed or self._overdue)
 
@@ -401,7 +401,7 @@ class Snapshots:
         return True
 
     def _begin_transfer(self, node: Any) -> _Transfer | None:
-        """None until a snapshot that covers what the log cannot supply is written and opened."""
+        """Opens a snapshot to send. Returns None while no usable one covers the missing entries."""
         newest, now = self.newest, self._core.now()
         if self._failed_at is not None:
             if now >= self._failed_at + RESEND_S:
@@ -462,7 +462,7 @@ class Snapshots:
         if message["offset"] < transfer.confirmed:
             if transfer.sent >= transfer.snapshot.size_bytes:
                 self._suspect(transfer.snapshot)  # The follower rejected the whole file.
-            transfer.sent = message["offset"]  # It has started again.
+            transfer.sent = message["offset"]  # Resend from where the follower restarted.
         if message["offset"] != transfer.confirmed:
             transfer.confirmed = message["offset"]
             transfer.progress_at = self._core.now()
@@ -490,7 +490,8 @@ class Snapshots:
 
     def _verified(self, snapshot: Snapshot, future: asyncio.Future[None]) -> None:
         self._verifying = False
-        # Even if the file is intact: an open descriptor may belong to one that was replaced.
+        # Restart the transfers even if the file is intact, because their open descriptors may refer
+        # to an earlier file at the same path.
         self._drop_transfers_of(snapshot)
         try:
             future.result()
@@ -498,7 +499,7 @@ class Snapshots:
             self._discard(snapshot, error)
 
     def _discard(self, snapshot: Snapshot, error: SnapshotDamaged | OSError) -> None:
-        """Stops using a file and writes another. The file stays until that one is durable."""
+        """Replaces a damaged snapshot. Its file is deleted only once the new one is durable."""
         self._failed_at = self._core.now()
         if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
             logger.error("%s: cannot open a snapshot: %s", self._id, error)

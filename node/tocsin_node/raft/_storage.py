@@ -85,7 +85,8 @@ class Storage:
             disk=self.disk,
             syncer=syncer,
             snapshot=kept[0].base if kept else None,
-            # A rejoining node is sent what it lacks, wherever the log of the others starts.
+            # A rejoining node need not know the cluster's first index: the leader sends what it
+            # lacks.
             first_index=FIRST_INDEX if folder.rejoining else self.first_index,
         )
         self._opened.callback(journal.close)
@@ -101,7 +102,7 @@ class Storage:
         on_fatal: Callable[[BaseException], None],
         on_progress: Callable[[], None],
     ) -> Snapshots | None:
-        """Connects the snapshot files to the core; None if snapshots are disabled."""
+        """Creates the snapshot manager and registers its handlers; None if snapshots are off."""
         if self.hooks is None:
             return None
         snapshots = Snapshots(
@@ -126,7 +127,7 @@ class Storage:
         return snapshots
 
     def record(self, change: Callable[[], None]) -> None:
-        """Changes the folder's identity file. Raises JournalFailed."""
+        """Calls `change`, which writes the identity file; raises an OSError as JournalFailed."""
         try:
             change()
         except OSError as error:

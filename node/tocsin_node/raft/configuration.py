@@ -15,9 +15,10 @@ class Configuration(msgspec.Struct, frozen=True):
 
     Attributes:
         addresses: for each member, `host:port` by listener, such as "raft" and "api".
-        learner: the member that receives the log but is not counted; empty if there is none.
+        learner: the member that receives the log but has no vote; empty if there is none.
         removed: ids of former members, which are never reused.
-        index: the log index of its entry; 0 for the founders, who come from the cluster file.
+        index: the index of the log entry that holds this configuration; 0 for the founders, who
+            come from the cluster file.
     """
 
     addresses: dict[str, dict[str, str]]

@@ -409,7 +409,8 @@ class Engine:
         """Writes the state of this node, leader or not, to a file that `restore` takes.
 
         Returns:
-            The log index it holds, its size and its digest. Entries after that index are not in it.
+            The backup's last log index, its size and its digest. Entries after that index are not
+                in it.
 
         Raises:
             SnapshotFailed: it could not be written, or the node is stopping.
@@ -423,10 +424,11 @@ class Engine:
             raise SnapshotFailed(f"backup {path}: {error}") from error
 
     def state_digest(self, *, compare: bool = False) -> StateDigest | None:
-        """This node's part of the latest comparison of states; None if there has been none.
+        """Returns this node's digest from the latest comparison of states; None if there was none.
 
         Args:
-            compare: on the leader, first ask all members for a new one, unless it is recent.
+            compare: on the leader, first ask all members for a new digest, unless the last is
+                recent.
         """
         if not self._running or self._snapshots is None:
             return None
@@ -436,7 +438,7 @@ class Engine:
 
     @property
     def cluster_incarnation(self) -> str:
-        """Changes when the cluster is restored from a backup; empty before `start`."""
+        """The ID that each restore from a backup changes; empty if never restored or started."""
         return "" if self._folder is None else self._folder.cluster_incarnation
 
     async def transfer(self, target: str | None = None, *, timeout: float = 5.0) -> str:
@@ -459,7 +461,7 @@ class Engine:
 
     @property
     def membership(self) -> MembershipChanges:
-        """Changes the members. Raises NotLeader or EngineStopped unless this node serves."""
+        """The interface for changing members. Raises NotLeader or EngineStopped unless serving."""
         self._check_serving()
         assert self._membership is not None, "a serving engine has started"
         return self._membership
@@ -498,7 +500,7 @@ class Engine:
 
     @property
     def leader_commit_index(self) -> int:
-        """What a leader last announced as committed, which may be beyond this node's log."""
+        """The commit index that a leader last announced, which may be beyond this node's log."""
         return 0 if self._core is None else self._core.leader_commit_index()
 
     @property
@@ -517,7 +519,7 @@ class Engine:
 
     @property
     def has_vote(self) -> bool:
-        """False on a node whose disk was lost, until it has caught up."""
+        """Whether this node may vote. A rejoining node may not until it has caught up."""
         return self._core is None or not self._core.rejoin.rejoining
 
     @property
@@ -526,11 +528,11 @@ class Engine:
         return self._folder is not None and self._folder.incarnation.starts == 1
 
     def subscribe(self, callback: Callable[[LeaderEvent], None]) -> None:
-        """Calls back on every change of leadership from now on, between passes, in order."""
+        """Registers a callback for later leadership changes. It runs between passes, in order."""
         self._events.subscribers.append(callback)
 
     def peer_status(self) -> list[PeerStatus]:
-        """The other members, in the order of `peers`; none before `start`."""
+        """Returns the status of each other member, in the order of the member list."""
         core = self._core if self._running else None
         return [
             PeerStatus(
@@ -557,11 +559,11 @@ class Engine:
 
     @property
     def disk_low(self) -> bool:
-        """Whether the disk is down to its reserve, so that only reserved proposals are taken."""
+        """Whether the disk is down to its reserve, so that only internal writes are accepted."""
         return self._disk_monitor is not None and self._disk_monitor.low
 
     def fitness(self) -> Fitness:
-        """Why this node should not lead, if there is a reason. Peers receive it too."""
+        """Returns this node's reasons not to lead, if any. They are also reported to its peers."""
         reasons = [DISK_LOW] if self.disk_low else []
         if self._snapshots is not None and self._snapshots.keeps_failing:
             reasons.append("its snapshot files keep failing")
@@ -636,7 +638,7 @@ class Engine:
         if self._membership is not None:
             self._membership.promote_if_ready()
         if self._journal is not None and self._journal.dirty and self.is_serving:
-            self._wake_within(0)  # `check_disk_speed` is timing the sync
+            self._wake_within(0)  # Wake early, so that `check_disk_speed` can time the sync.
         self._pass()
 
     def _wake_within(self, seconds: float) -> None:
@@ -699,7 +701,7 @@ class Engine:
 
     def _awaits_own_sync(self) -> bool:
         # A sole voter's core commits an entry at once, so it must not tick until the entry is
-        # durable. With other voters, their acks are parked until then instead.
+        # durable. With other voters, _rules.py delays their acks until then instead.
         return self.members.alone and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
@@ -716,7 +718,8 @@ class Engine:
             self._fail(error)
 
     def _more_to_do(self) -> bool:
-        # Applying and copying work in slices, and a sole voter gets no ack to trigger a pass.
+        # Another pass is needed while entries are being applied or the state is being copied, which
+        # both happen in slices, and when a sole voter has entries to commit, as no ack will come.
         core = self._core
         if core is None:
             return False
@@ -775,7 +778,7 @@ class Engine:
     # Waiting for leadership rounds and passes.
 
     async def _round(self, timeout: float) -> int:
-        """Waits for a round begun after the call; returns its number, or that of a later one."""
+        """Waits until a majority answers a ping round begun after the call; returns its number."""
         assert self._core is not None
         future: asyncio.Future[int] = self._loop.create_future()
         self._core.rounds.join(future)
@@ -838,7 +841,7 @@ class Engine:
         if not self._running:
             return
         if isinstance(error, NodeRemoved) and self._folder is not None:
-            with contextlib.suppress(OSError):  # Its peers refuse it in any case.
+            with contextlib.suppress(OSError):  # Peers refuse a removed node in any case.
                 self._folder.mark_removed()
         else:
             traceback = None if isinstance(error, OPERATOR_ERRORS) else error

@@ -176,7 +176,7 @@ class FileDamaged(StartRefused):
     """A journal or snapshot file is damaged."""
 
     def add_recovery_advice(self, node_id: str) -> None:
-        """For damage that stops a node, unlike a bad backup or a snapshot with a fallback."""
+        """Appends recovery steps to the message. Call it only if the damage stops the node."""
         self.args = (f"{self}; {recovery_advice(node_id)}",)
 
 
@@ -184,7 +184,7 @@ class JournalDamaged(FileDamaged):
     """A journal file is corrupt or missing.
 
     Attributes:
-        path, offset: file, and the byte at which its first damaged record starts.
+        path, offset: the file, and the byte at which its first damaged record starts.
     """
 
     def __init__(self, path: Path, offset: int, reason: str) -> None:
@@ -215,7 +215,7 @@ class StateDiverged(RaftError):
 
     Attributes:
         index: log index after which the states were compared.
-        own, majority: hex digests of both.
+        own, majority: hex digests of this node's state and of the majority's.
     """
 
     def __init__(self, index: int, own: str, majority: str) -> None:
@@ -258,5 +258,5 @@ class ApplyFailed(RaftError):
         self.sha256 = sha256
 
 
-# Their message names the cause, which is not a bug, so they are logged without a traceback.
+# Errors that are not bugs and whose message names the cause. They are logged without a traceback.
 OPERATOR_ERRORS = (StartRefused, LogConflict, JournalFailed)

@@ -20,7 +20,7 @@ class PeerNode(_node.Node):  # type: ignore[misc]
     """A member of the group: its node id, and its address `host:port`.
 
     There is one object per member, so it compares and hashes by identity, and `id` is a plain
-    attribute. PySyncObj's versions run Python code, dozens of times per commit.
+    attribute. PySyncObj implements these in Python, which is slow at dozens of calls per commit.
     """
 
     id: str = ""
@@ -55,10 +55,11 @@ class Members:
 
     Attributes:
         own: this node.
-        configuration: the one in force, which may still be truncated.
-        committed: the latest one that is known to be committed.
+        configuration: the member list in force. Its log entry may be uncommitted.
+        committed: the latest member list that is known to be committed.
         peers: the other members, including a learner.
-        voters: ids of the members that count. A rejoining member stays among them.
+        voters: ids of the members that count towards the quorum. A rejoining member stays among
+            them.
         voting_peers: the other voters.
         quorum: the size of a majority of the voters.
         alone: whether this node is the only voter.
@@ -101,7 +102,7 @@ class Members:
         return self._nodes[node_id]
 
     def node(self, node_id: str) -> PeerNode:
-        """The object for any id, including a member that this node has not heard of yet."""
+        """Returns the `PeerNode` for an id, and creates one if the id is not known yet."""
         if node_id not in self._known:
             self._known[node_id] = PeerNode(node_id, "")
         return self._known[node_id]

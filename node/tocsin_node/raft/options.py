@@ -89,9 +89,9 @@ class LeaderEvent:
 
 @dataclass(frozen=True)
 class StateDigest:
-    """A node's state after entry `index`. `digest` is empty until it has been computed.
+    """A hash of a node's state after entry `index`. `digest` is empty until it is computed.
 
-    Digests are comparable only if their `form`, the encoding of the state, is equal.
+    Digests are comparable only if their `form`, the version of the state's encoding, is equal.
     """
 
     index: int
@@ -103,12 +103,13 @@ class StateDigest:
 class PeerStatus:
     """This node's view of another member.
 
-    `match_index` is the log index known to be durable there; None unless this node leads. `schema`
-    is the newest command schema that it supports; None if it has not connected since this node
-    started. `has_vote` is False while it is rejoining. `fitness` is its recent report on itself, if
-    any. `replication_fault` explains why it is not storing the log; it is empty for a healthy node
-    and for one that is merely down. `join_progress` is what a learner or a rejoining node is
-    waiting for; only a leader knows it.
+    Attributes:
+        match_index: the log index known to be durable on it; None unless this node leads.
+        schema: the newest command schema that it supports; None until it has connected.
+        has_vote: False while it is rejoining.
+        fitness: its own recent report of whether it is fit to lead, if any.
+        replication_fault: why it is not storing the log; empty if it is healthy or merely down.
+        join_progress: what a learner or a rejoining node is waiting for; only a leader knows.
     """
 
     id: str

@@ -1,7 +1,7 @@
 """Connections (links) between the nodes of a cluster: dialling, authentication and messages.
 
 Each pair of nodes has one link, dialled by the node with the greater id. If membership can change,
-the other node dials too after a delay, because the first may not know about it yet.
+the other node dials too after a delay, because the node with the greater id may not know of it yet.
 
 With TLS, both ends authenticate by certificate (security/certs.py). Without it, every address must
 be on loopback. Each end then sends a hello. A peer with the wrong cluster, id or data folder is
@@ -67,12 +67,12 @@ logger = logging.getLogger(__name__)
 _transport: Any = pysyncobj.transport
 
 
-# The two ends belong to different foundings or restores of a cluster with this id.
+# Refusals which mean that the two ends come from different foundings or restores of one cluster id.
 _OTHER_ORIGIN = {
     "OTHER_INCARNATION", "OTHER_BACKUP", "OTHER_START", "OTHER_MEMBERS", "UNKNOWN_NODE",
 }  # fmt: skip
 _OTHER_RESTORE = {"OTHER_INCARNATION", "OTHER_BACKUP"}
-# Refusals that last until an operator acts, and the remedy for each.
+# Remedies for the refusals that last until an operator acts.
 _RESTORE_AGAIN = "restore all nodes from one file, with one --incarnation"
 _COPY_CERTIFICATES = "copy valid certificates to it; tocsin certs renew reissues them"
 _SAME_FILE = "give every node the same cluster file"
@@ -104,7 +104,7 @@ class Identity:
         rejoining: its disk was lost, and it has no vote.
         first_index: its log's initial index; 0 if unknown.
         members: the founders' ids, sorted. Nodes with other founders would count other majorities.
-        backup, new: see DataDir.
+        backup, new: see `DataDir.backup` and `DataDir.is_new`.
     """
 
     name: NodeName
@@ -131,7 +131,6 @@ class TransportOptions:
     """Addresses and timeouts of the transport.
 
     Args:
-    Args:
         listen: the local `host:port`; by default the node's own address.
         connect_retry_s: pause between attempts to reach a peer.
         silence_s: a link that receives nothing for this long is closed. An idle link sends a
@@ -152,11 +151,12 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         receive: called with each message of a peer. An exception from it ends the node.
         outgoing: called before each message is sent; False suppresses the message.
         hello_fields: returns extra fields of the hello for a node id.
-        check_hello: returns what a peer has lost, which refuses it. An exception ends the node.
+        check_hello: describes any data that a peer has lost; if there is some, the peer is refused.
+            An exception ends the node.
         on_link: called when this node has accepted a peer's hello.
         on_accepted: called when a peer that has a vote has accepted this node's hello.
-        on_refused: called with a peer's id and a reason that shows that this node's folder is not
-            the one that the peer's cluster expects. An exception ends the node.
+        on_refused: called with a peer's id and a reason when this node's data folder turns out not
+            to belong to the peer's cluster. An exception ends the node.
         refusals: the number of refusals for each reason.
         schemas: the command schema that each peer last reported, by node id.
         rejoining: peers that said on their newest link that they have no vote.
@@ -247,7 +247,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 ]
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
-        """Sets the contexts for new links, and ends the links of a CA that they do not trust."""
+        """Sets the TLS contexts for new links, and ends links whose CA is no longer trusted."""
         self._tls = contexts
         trusted = contexts[0].get_ca_certs(binary_form=True)
         bundle = "".join(map(ssl.DER_cert_to_PEM_cert, trusted)).encode()
@@ -372,7 +372,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         fault = self._fault_of(link, hello)
         if fault is not None:
             if fault[0] is Refusal.OTHER_FOLDER:
-                # An older copy stops when it sees what it has lost, so no other peer accepts it.
+                # Send our hello first. It lists what the peer had stored, so a peer on an older
+                # copy of its folder stops before any other node accepts it.
                 self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
             if self._tls is None or link.certified == self._name_of(hello["node_id"]):
@@ -425,16 +426,17 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return
         if reason == Refusal.REMOVED.name and link.certified:
             raise NodeRemoved(self._identity.name.node_id)
-        if reason in ("WRONG_CLUSTER", "WRONG_PROTOCOL"):  # true of the peer as well
+        if reason in ("WRONG_CLUSTER", "WRONG_PROTOCOL"):  # these mismatches are mutual
             self._note_mismatch(peer.id, reason)
         if reason == Refusal.OTHER_FOLDER.name:
             self.on_refused(peer.id, f"that {detail}")
-        # Older releases do not send the field. A new folder differs only from a restored one.
+        # Older releases omit `established`. Assume it only for a mismatch of restores, which shows
+        # a node on a new folder that its peer was restored.
         established = message.get("established", reason in _OTHER_RESTORE)
         self._note_origin(peer.id, reason, established, detail)
 
     def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
-        """Handles a mismatch that either end has found."""
+        """Records an `_OTHER_ORIGIN` refusal; calls `on_refused` if the peer is established."""
         if reason in _OTHER_ORIGIN:
             self._note_mismatch(peer_id, reason)
         if reason in _OTHER_ORIGIN and established:
@@ -500,7 +502,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:
             return Refusal.SECOND_NODE, f"{node_id!r} is this node's own id"
-        # A certified node may have been added while this one was away.
+        # With TLS, accept an unknown id that is not a founder's: the node may have been added while
+        # this one was down. Its certificate is checked below.
         added = self._tls is not None and node_id not in (hello.get("members") or [node_id])
         if not added and node_id not in (*self._members, *self._members.founding.voters):
             return Refusal.UNKNOWN_NODE, repr(node_id)
@@ -629,7 +632,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def _watch(self) -> None:
         self._watcher = self._loop.call_later(WATCH_PERIOD_S, self._poller.call, self._watch)
-        # One at a time, so that the other links keep the quorum while it reconnects.
+        # Close links with untrusted certificates one at a time, so that the others keep the quorum.
         if outdated := next((link for link in self._links.values() if link.outdated), None):
             outdated.close()
         now = self._loop.time()
@@ -665,7 +668,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
 
 async def diagnose_link(own: PeerNode, peer: PeerNode) -> str:
-    """Probes the peer's port, since a node that waits to be dialled sees no error otherwise."""
+    """Returns a likely reason why there is no link to a peer, by connecting to its port.
+
+    A node that waits to be dialled would otherwise see no error.
+    """
     try:
         (await Dialer(peer.host, peer.port).connect()).close()
     except Unreachable as error:

@@ -1,9 +1,9 @@
 """Checks backups and creates data folders from them.
 
-A backup is a snapshot file. A restored log starts far above it, because log indexes are fencing
-tokens and the old cluster kept issuing them after the backup. The first index is the largest of the
-backup's index, a floor given by the operator, and the Unix time in seconds times 2^20. Every node
-must start at the same index, so it is computed once and passed to each.
+A backup is a snapshot file. A restored log starts far above the backup's last index, because log
+indexes are fencing tokens and the old cluster kept issuing them after the backup. The first index
+is the largest of the backup's index, a floor given by the operator, and the Unix time in seconds
+times 2^20. Every node must start at the same index, so it is computed once and passed to each.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
 # An upper bound on a cluster's log entries per second, averaged since 1970.
 ENTRIES_PER_SECOND = 2**20
-# Ends the incarnation of a restore that starts with dispatch paused. As part of the name, the
-# choice reaches every node, and nodes that disagree about it refuse each other.
+# A suffix on the incarnation ID of a cluster that is restored with dispatch paused. Because it is
+# part of the ID, every node gets it, and nodes that disagree about it refuse each other.
 PAUSED_SUFFIX = "-paused"
 
 
 def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
-    """Checks a backup from end to end.
+    """Verifies every checksum in a backup, and returns its description.
 
     Raises:
         SnapshotDamaged, OSError; WrongDataDir: it belongs to another cluster.
@@ -49,7 +49,7 @@ def restored_index(backup: Snapshot, *, floor: int, unix_s: int) -> int:
 
 
 def fingerprint(backup: Snapshot) -> str:
-    """Identifies what a restore takes from a backup: its state and its term."""
+    """Returns a short hash of the parts of a backup that a restore uses: its state and its term."""
     return _hash(b"%b %d" % (backup.digest, backup.term), size_bytes=6)
 
 
@@ -67,7 +67,7 @@ def starts_paused(incarnation: str) -> bool:
 
 
 def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[int, str] | None:
-    """The first index and incarnation of a folder that was made from this backup and never used."""
+    """Returns a folder's first index and incarnation, if it is an unused restore of this backup."""
     try:
         with reading(data_dir) as identity:
             found = identity.get("node_id"), identity.get("backup"), identity.get("starts")
@@ -79,7 +79,7 @@ def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[i
 
 
 def check_incarnation(backup: Snapshot, incarnation: str) -> None:
-    """Raises ValueError if `new_incarnation` made the name for another backup."""
+    """Raises ValueError if the incarnation ID contains the fingerprint of a different backup."""
     expected = incarnation[12:24]
     name = incarnation.removesuffix(PAUSED_SUFFIX)
     if name == _with_checksum(name[:24]) and expected != fingerprint(backup):
@@ -156,10 +156,10 @@ def make_folder(
     complete: Callable[[Path], None] = lambda folder: None,
     disk: Disk = DISK,
 ) -> Snapshot:
-    """As `restore`, from the chunks of a state.
+    """Makes a data folder as `restore` does, but from the chunks of an encoded state.
 
     Args:
-        backup: the fingerprint of their source.
+        backup: the fingerprint of the backup that the chunks come from.
         complete: adds files to the folder before it is renamed.
     """
     if data_dir.exists() and any(data_dir.iterdir()):
@@ -180,8 +180,8 @@ def make_folder(
         target = SnapshotStore(folder.snapshots_path, cluster_id=cluster_id, disk=disk)
         target.load()
         made = target.write(base, chunks)
-        # With a journal that starts at the snapshot, losing the snapshot does not go unnoticed.
-        # The node extends the segment to its configured size.
+        # Create a journal that starts at the snapshot, so that the node notices if the snapshot is
+        # lost. The segment is small; the node extends it to the configured size.
         Journal.open(folder.journal_path, segment_bytes=4096, disk=disk, snapshot=made.base).close()
         if forbid_downgrade:
             folder.forbid_downgrade()

@@ -41,12 +41,12 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Incarnation:
-    """One data folder at one of its starts.
+    """Identifies one start of a node on one data folder. It is not the cluster's incarnation.
 
     Attributes:
-        folder: the folder's random ID.
-        starts: the number of this start, from 1.
-        start: this start's random ID.
+        folder: the data folder's random ID.
+        starts: how many times a node has started on the folder, including this time.
+        start: a random ID of this start, which tells two copies of a folder apart.
     """
 
     folder: str
@@ -71,12 +71,12 @@ class DataDir:
 
     @property
     def cluster_incarnation(self) -> str:
-        """Changes when the cluster is restored from a backup; empty if it never was."""
+        """The ID that each restore from a backup changes; empty if there has been no restore."""
         return str(self._identity.get("cluster_incarnation", ""))
 
     @property
     def backup(self) -> str:
-        """Identifies the file that the cluster was restored from; empty if none is known."""
+        """The fingerprint of the backup that the cluster was restored from; empty if unknown."""
         return str(self._identity.get("backup", ""))
 
     @property
@@ -171,11 +171,11 @@ class DataDir:
             raise
 
     def peer(self, node_id: str) -> Incarnation | None:
-        """A peer's incarnation at its last connection; None if it has never connected."""
+        """Returns the folder and start that a peer last connected with; None if it never has."""
         return self._peers.get(node_id)
 
     def remember_peer(self, node_id: str, met: Incarnation) -> None:
-        """Durably records a peer's incarnation.
+        """Durably records the folder and start that a peer has connected with.
 
         Raises:
             OSError: it could not be written.
@@ -192,7 +192,7 @@ class DataDir:
 
     def confirm(self) -> None:
         """Records that every other founder has accepted this folder. Raises OSError."""
-        self._identity["new"] = False  # It holds for this run even if the disk is full.
+        self._identity["new"] = False  # Set first, so that it applies even if the write fails.
         self._keep()
 
     def mark_refused(self, reason: str) -> None:
@@ -268,7 +268,7 @@ def is_unused(path: Path) -> bool:
 
 
 def has_identity(path: Path) -> bool:
-    """Whether a node has claimed this folder. An unmounted disk has no identity."""
+    """Whether the folder has an identity file. An empty mount point has none."""
     return os.access(path / IDENTITY_NAME, os.F_OK)
 
 
@@ -289,7 +289,7 @@ def forget_refusal(path: Path) -> None:
 
 
 def _peek(path: Path) -> dict[str, Any]:
-    """A folder's identity, or nothing if it is unreadable, which `DataDir.claim` reports."""
+    """Returns a folder's identity, or {} if it is unreadable. `DataDir.claim` reports the error."""
     try:
         found = _read_json(path / IDENTITY_NAME)
     except (OSError, ValueError):
@@ -414,10 +414,10 @@ def _read_json(file: Path) -> Any:
 
 
 def _checksum(line: bytes) -> bytes:
-    """The CRC-32 in binary, with a space for 0 and a tab for 1.
+    """Returns the line's CRC-32 as 32 whitespace characters: a space for 0 and a tab for 1.
 
-    Older releases copy unknown keys when they rewrite a file, which would leave a wrong checksum
-    after a downgrade. They ignore trailing whitespace and drop it.
+    The checksum is not a JSON key, because older releases copy unknown keys when they rewrite a
+    file, which would leave a wrong checksum after a downgrade. They drop trailing whitespace.
     """
     return f"{zlib.crc32(line):032b}".replace("0", " ").replace("1", "\t").encode()
 

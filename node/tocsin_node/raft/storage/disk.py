@@ -28,7 +28,7 @@ class Disk:
         return path.read_bytes()
 
     def create(self, path: Path) -> int:
-        """A descriptor of a new or emptied file, for reading and writing."""
+        """Creates or empties a file, and returns a descriptor for reading and writing."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
 
     def open(self, path: Path) -> int:
@@ -49,7 +49,7 @@ class Disk:
             view = view[written:]
 
     def read_at(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        """Up to `size_bytes`; less only at the end of the file."""
+        """Reads `size_bytes` at an offset, or fewer at the end of the file."""
         return os.pread(fd, size_bytes, offset)
 
     def truncate(self, fd: int, size_bytes: int) -> None:
@@ -65,7 +65,7 @@ class Disk:
         os.close(fd)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Durable only after `sync_folder`."""
+        """Renames a file. The new name is durable only after `sync_folder`."""
         old.replace(new)
 
     def remove(self, path: Path) -> None:

@@ -11,15 +11,15 @@ from collections.abc import Iterator
 
 import msgspec
 
-RECORD_BYTES_MIN = 1024  # a smaller record is not worth a read of its own
-RESIDENT_BYTES = 1024 * 1024  # of the newest records, for followers that are slightly behind
+RECORD_BYTES_MIN = 1024  # smaller records stay in memory, as a disk read would cost more
+RESIDENT_BYTES = 1024 * 1024  # this much of the newest records stays, for lagging followers
 
 
 class Location(msgspec.Struct, frozen=True, gc=False):
-    """The record of a log entry in a segment file."""
+    """Where a log entry's record is in the segment files."""
 
     segment: int
-    seed: int  # of the segment's checksums
+    seed: int  # the seed of the segment's checksums
     offset: int
     size_bytes: int  # including the header
 
@@ -40,7 +40,7 @@ class EvictionQueue:
             self._bytes += location.size_bytes
 
     def take_before(self, index: int) -> Iterator[tuple[int, Location]]:
-        """Removes and yields the oldest entries below an index, while there are too many bytes."""
+        """Removes and yields the oldest entries below an index, down to `RESIDENT_BYTES`."""
         while self._bytes > RESIDENT_BYTES and self._queue[0][0] < index:
             self._bytes -= self._queue[0][1].size_bytes
             yield self._queue.popleft()

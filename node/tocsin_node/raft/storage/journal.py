@@ -30,7 +30,7 @@ from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 
-# Limits on one slice of the log, which keep messages and passes short.
+# Limits on the entries that `journal[a:b]` returns, which keep messages and engine passes short.
 SLICE_ENTRIES_MAX = 1024
 SLICE_BYTES_MAX = 64 * 1024
 
@@ -63,7 +63,8 @@ class Journal:
         self._syncer = syncer
         self.watermark = WatermarkFile(folder, disk)
         self._syncing_watermark = False
-        self._entries: list[tuple[bytes | Location, int, int]] = []  # a location once evicted
+        # An entry's payload is replaced by its location on disk when it is evicted from memory.
+        self._entries: list[tuple[bytes | Location, int, int]] = []
         self._evictable = EvictionQueue()
         self._unreadable_index = 0
         self._term = 0
@@ -74,7 +75,7 @@ class Journal:
         self._seq = 0
         self._durable_seq = 0
         self._durable_index = 0
-        # What the sync under way covers: sequence number and last index.
+        # The last change (by `_seq`) and the last log index that the sync in progress covers.
         self._in_flight: tuple[int, int] | None = None
         self._failed = False
         self._blocked = False
@@ -156,12 +157,12 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        """Index of the base, which is not kept itself."""
+        """The index of the log's base. Only the entries after it are stored."""
         return self._entries[0][1]
 
     @property
     def readable_after(self) -> int:
-        """The base, or the newest evicted entry that could not be read back if that is later."""
+        """The index after which entries are readable: the base, or the last failed disk read."""
         return max(self.first_index, self._unreadable_index)
 
     @property
@@ -248,7 +249,7 @@ class Journal:
         return self._new_file(self._folder / SPARE_NAME)
 
     def give_spare(self, fd: int) -> None:
-        """Takes over what `make_spare` has made."""
+        """Takes ownership of the file from `make_spare`, to use as the next segment."""
         if self._failed or self._spare >= 0:
             self._disk.close(fd)
         else:
@@ -264,7 +265,7 @@ class Journal:
                 self._entries[position] = location, index, self._entries[position][2]
 
     def retry_reads(self) -> None:
-        """Forgets failed reads, whose cause may have passed."""
+        """Allows entries that failed to read to be tried again, as the cause may have passed."""
         self._unreadable_index = 0
 
     def compact(self, index: int) -> list[Path]:
@@ -308,7 +309,7 @@ class Journal:
         return [self._folder / fmt.segment_name(segment.number) for segment in useless]
 
     def close(self) -> None:
-        """Closes the file. What was not synced may or may not be there later."""
+        """Closes the file. Changes that were not synced may be lost."""
         for fd in (self._fd, self._spare):
             if fd >= 0:
                 self._disk.close(fd)
@@ -380,10 +381,10 @@ class Journal:
         return self._vote
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Ignored: a commit index is learnt again from the leader, never from disk."""
+        """Does nothing: after a restart, a node learns the commit index from the leader."""
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        """The snapshot's index, which is committed: a leader scans the log from there."""
+        """Returns the snapshot's index, the commit index that PySyncObj starts from."""
         return self._snapshot_index
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
@@ -494,24 +495,26 @@ class Journal:
             self.watermark.sync()
 
     def _advance_watermark(self) -> bool:
-        """Records that everything written is synced; returns whether the segment is a new one."""
+        """Moves the watermark to the end of the file; returns whether it entered a new segment."""
         number, _, allocated = self.watermark.value
         is_new = number != self._segments[-1].number
         if is_new or self.watermark.fd < 0:
-            # Not `_allocated`: some file systems cannot allocate in advance.
+            # Use the real size, not `_allocated`, as some file systems cannot preallocate.
             allocated = self._disk.size(self._fd)
         self.watermark.write(Watermark(self._segments[-1].number, self._size, allocated))
         return is_new
 
     def _finish_in_flight(self, syncer: Syncer) -> bool:
-        """Handles a completed sync; returns False if the group has to wait for another one."""
+        """Handles a completed sync; returns False if the watermark still has to be synced."""
         assert self._in_flight is not None, "the syncer answered without a request"
         try:
             if self._syncing_watermark:
                 self._syncing_watermark = False
                 syncer.attach(self._fd, self._folder)
             elif self._advance_watermark():
-                # Nothing in a new segment is acknowledged until its loss would be noticed.
+                # Sync the watermark before acknowledging anything in a new segment. Only a
+                # watermark that names the segment lets a later start notice that the file is
+                # missing.
                 self._syncing_watermark = True
                 syncer.attach(self.watermark.fd, self._folder)
                 syncer.request()
@@ -546,7 +549,7 @@ class Journal:
         head = fmt.SEGMENT.pack(
             fmt.FORMAT_VERSION, last + 1, self._seed, used, replaced, *self._written
         )
-        # The segment record is read before the seed is known, so it is checked without one.
+        # The segment's first record holds the checksum seed, so its own checksums use seed 0.
         vote = (self._vote or "").encode()
         self._write(
             fmt.encode_record(0, fmt.TYPE_SEGMENT, fmt.GROUP_START, index=0, term=0, payload=head)
@@ -619,7 +622,10 @@ class Journal:
                 for path in self.replace(snapshot):
                     self._disk.remove(path)
             elif self._entries[0][2] == fmt.UNKNOWN_TERM:
-                # Delete the older segments now, or a later start could find a gap after them.
+                # Recovery replayed a truncation into deleted segments, so the base has no known
+                # term. Compacting to the snapshot gives it one. `compact` forgets the segments that
+                # it returns, so delete them here: otherwise they would outlive the segments after
+                # them, and a later start would find a gap.
                 for path in self.compact(snapshot.at):
                     self._disk.remove(path)
         else:

@@ -2,8 +2,9 @@
 
 A segment is a zero-filled file of fixed size that holds a sequence of records. A record is a
 32-byte header (little-endian: CRC-32 of the rest of the header, CRC-32 of the payload, payload
-length, type, flags, index, term, mark) and its payload. The first record of a group is flagged, and
-a group is written only after the group before it was synced.
+length, type, flags, index, term, a constant marker) and its payload. Records are written in groups.
+The first record of a group is flagged, and a group is written only after the group before it was
+synced.
 
 Every segment starts with its number, a random checksum seed (so that user data cannot imitate a
 record), the last index and term, the bytes used in the previous segment, and the current term and
@@ -138,7 +139,7 @@ def is_torn(data: bytes, offset: int, seed: int) -> bool:
 
 
 def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
-    """Whether a sector that holds a part of these bytes is zero from `start` on."""
+    """Whether any sector that overlaps `start:end` is all zero, ignoring bytes before `start`."""
     while start < end:
         stop = (start // _SECTOR_BYTES + 1) * _SECTOR_BYTES
         if not data[start:stop].strip(b"\0"):

@@ -27,8 +27,8 @@ class Recovery:
 
     Attributes:
         size: bytes of records in the last segment that has a complete header.
-        tail: the segment to continue: its path, seed, header size and file size, and why its end
-            is torn, if it is. None if a new segment is needed.
+        tail: the segment to continue writing: its path, seed, header size and file size, and why
+            its end is torn, if it is. None if a new segment is needed.
     """
 
     folder: Path
@@ -50,7 +50,7 @@ class Recovery:
             self._load_segment(self.folder / name, last=name == names[-1])
 
     def check_start(self, snapshot: Base | None) -> None:
-        """A snapshot must cover everything before the first entry, unless the log starts there."""
+        """Raises JournalDamaged if entries before the log's first are missing from the snapshot."""
         if not self.segments:
             return
         number, index = self.segments[0]
@@ -140,7 +140,8 @@ class Recovery:
                 0,
                 f"the segment before it holds {self.size} bytes of records, not {head.used_before}",
             )
-        # After a truncation into removed segments, only this header may know the last term.
+        # If a truncation reached into deleted segments, the base's term is unknown. This segment's
+        # header has that term if no entry was added in between.
         lacks_term = [entry[1:] for entry in self.entries[:2]] == [
             (head.written.at, fmt.UNKNOWN_TERM)
         ]

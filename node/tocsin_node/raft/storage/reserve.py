@@ -1,9 +1,9 @@
-"""The free-space rule of a data folder.
+"""Stops user writes when a data folder is low on space, and keeps a reserve for running work.
 
 User writes stop when less than `raft.disk_min_free` is free. The node then deletes a preallocated
 file of `raft.disk_reserve` bytes, so that existing runs can finish even if the disk filled at once.
-User writes resume when the minimum plus twice the reserve is free: once to allocate the file again,
-and once so that doing so does not stop them again.
+User writes resume when the minimum plus twice the reserve is free: one reserve is for allocating
+the file again, and the other keeps free space clear of the minimum afterwards.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class DiskReserve:
         self._held = False
 
     def describe(self) -> str:
-        """The rule with its current figures, for errors and logs."""
+        """Describes the free space and the thresholds, for errors and logs."""
         return (
             f"free space is {_size(self._free_bytes)}; user writes stop below"
             f" {_size(self._margin_bytes)} (raft.disk_min_free) and resume at"

@@ -34,7 +34,8 @@ _MAGIC = b"TOCSNAP\n"
 _FRAME = struct.Struct("<II")  # length, CRC-32
 _FOOTER = struct.Struct("<Q32sI")  # chunks, digest, CRC-32 of both
 _CHUNK_BYTES_MAX = 2**30
-# Written and synced in steps, so that the journal's small syncs never wait for all of it.
+# A snapshot is written and synced in steps of these sizes, so that a journal sync never has to wait
+# for the whole file.
 _WRITE_BYTES = 1024 * 1024
 _SYNC_BYTES = 8 * 1024 * 1024
 
@@ -53,14 +54,14 @@ class Captured(Protocol):
         """
 
     def chunks(self) -> Iterator[bytes]:
-        """The state in pieces of bounded size; equal states give equal pieces. Any thread."""
+        """Yields the state in bounded chunks, equal for equal states. Any thread may call it."""
 
 
 class SnapshotHooks(Protocol):
     """The state machine's interface for taking and restoring snapshots.
 
     Attributes:
-        form: the version of the encoding. Equal states give equal bytes only within one form.
+        form: the version of the encoding. Equal states give equal bytes only within one version.
     """
 
     @property
@@ -80,7 +81,8 @@ class Snapshot:
     Attributes:
         at, term: log index and term of the last entry it holds.
         digest: a hash of its chunks; equal for equal states.
-        configuration: the membership at that entry; None for the founders, and in a backup.
+        configuration: the membership at that entry; None if it is still the founding one, and in a
+            backup.
     """
 
     path: Path
@@ -209,7 +211,9 @@ class SnapshotStore:
         try:
             built = build(chunks)
         except msgspec.DecodeError:
-            deque(chunks, maxlen=0)  # Zeros pass the chunk checksums, but not the digest.
+            # Read the rest first: a zeroed range passes the chunk checksums, and only the final
+            # digest shows that it is damage.
+            deque(chunks, maxlen=0)
             raise
         deque(chunks, maxlen=0)
         return built
@@ -242,7 +246,7 @@ class SnapshotStore:
         return self._name(incoming.path, found)
 
     def forget(self, keep: list[Snapshot]) -> None:
-        """Removes other snapshots, except newer ones: they were received after `keep` was made."""
+        """Removes the snapshots not in `keep`, except newer ones, which have arrived since."""
         kept = {snapshot.path.name for snapshot in keep}
         for name in self._disk.names(self._folder):
             if name.endswith(".snap") and name not in kept and name < max(kept, default=""):
@@ -252,7 +256,7 @@ class SnapshotStore:
         return self._disk.open(snapshot.path)
 
     def read_at(self, snapshot: Snapshot, fd: int, size_bytes: int, offset: int) -> bytes:
-        """Exactly that part of an open file, unchecked. Raises SnapshotDamaged or OSError."""
+        """Reads a byte range without verifying checksums. Raises SnapshotDamaged or OSError."""
         data = self._disk.read_at(fd, size_bytes, offset)
         if len(data) < size_bytes:
             raise SnapshotDamaged(
@@ -343,7 +347,7 @@ class SnapshotStore:
         data, offset = self._read_chunk(fd, path, len(_MAGIC), self._disk.size(fd))
         try:
             header = msgspec.msgpack.decode(data, type=_Header)
-        except msgspec.DecodeError as error:  # Zeros pass the checksum.
+        except msgspec.DecodeError as error:  # A zeroed header passes the checksum.
             raise SnapshotDamaged(path, len(_MAGIC), f"its header is invalid: {error}") from error
         if not 1 <= header.format_version <= FORMAT_VERSION:
             raise SnapshotDamaged(

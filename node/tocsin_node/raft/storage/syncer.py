@@ -2,8 +2,8 @@
 
 A sync error or the helper's exit is fatal, because the disk's contents are then unknown.
 
-It is a process because a thread returning from a system call would wait for the GIL whenever the
-loop is busy. The helper is started by path and never forked from the node.
+The helper is a process because a thread returning from a system call would wait for the GIL
+whenever the loop is busy. The helper is started by path and never forked from the node.
 """
 
 from __future__ import annotations
