@@ -97,7 +97,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         _watch(proto, stored, stored.watch)
     proto.finished = stored.finished
     if (failure := state.alerts.unplannable.get(stored.name)) is not None:
-        _plan_alert(proto, failure)  # no exclusion note: it needs the planner, which fails
+        _plan_alert(proto, failure)  # An exclusion note would need the planner, which is failing.
     elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
     proto.occurrence_run_count = stored.run_count

@@ -97,7 +97,7 @@ def all_excluded_warning(
     policy: OnExcluded,
     after_ms: int,
 ) -> str:
-    """The warning for a preview whose times are all skipped. It names the next run, if any."""
+    """Returns the warning for a preview whose times are all skipped, with any next run time."""
     spec = JobSpec(
         "preview", schedules=tuple(schedules), exclusions=tuple(names), on_excluded=policy
     )

@@ -3,9 +3,10 @@
 The order is (log index of the end, name), which is the same on every node. So a cursor needs no
 state in the server and survives a leader change.
 
-Gaps are found with a watermark: the highest log index at which a run ended that has been evicted.
-There is a gap if the watermark has reached the cursor's position and is above the one in the
-cursor, which is that of the first request or of the last gap. So each gap is reported once.
+A gap means that runs were evicted before they were exported. The watermark is the highest end index
+of any evicted run. A cursor stores the watermark of the first request, or of the last reported gap.
+A page reports a gap if the current watermark is above the stored one and has reached the cursor's
+position. So each gap is reported once.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ async def export_page(
     page: Page,
     pace: Slice,
 ) -> run_pb2.ExportRunsResponse:
-    """One page. Raises RequestError for a cursor of another export or cluster."""
+    """Returns one page. Raises RequestError for a cursor of another export or cluster."""
     parameters = "ExportRuns", request.parent, request.filter
     start = decode(state, request.cursor, parameters) or Cursor(0, "", watermark_of(state, parent))
     response = run_pb2.ExportRunsResponse(caught_up=True)
@@ -92,7 +93,7 @@ def _invalid(message: str) -> RequestError:
 async def _finished(
     state: State, parent: Parent, after: tuple[int, str], pace: Slice, with_children: bool
 ) -> AsyncIterator[Run]:
-    """The runs after a position that had ended when the scan began, each while it is retained."""
+    """Yields the retained runs after a position, up to those that had ended when the scan began."""
     until_index, from_index, count = state.index, after[0], 0
     while from_index <= until_index:
         if parent.job and not with_children:
@@ -113,7 +114,7 @@ async def _finished(
 
 
 def watermark_of(state: State, parent: Parent) -> int:
-    """The eviction watermark of the export's namespaces. Runs undone by a restore count too."""
+    """Returns the watermark of the export's namespaces. Runs lost in a restore count as evicted."""
     evicted, only = state.retention.evicted, parent.namespace or namespace_of(parent.job)
     namespaces = [only] if only else evicted if parent.permitted is None else parent.permitted
     restored = 0 if state.restored is None else state.restored.index
@@ -125,7 +126,8 @@ def _reaches(state: State, parent: Parent, watermark: int, start: Cursor) -> boo
         return False
     if state.restored is not None and state.restored.index >= start.end_index:
         return True
-    # The watermark is that of the whole namespace. A job's runs are evicted oldest first, and its
-    # failures last, so a job that still has an earlier success has lost nothing since.
+    # The watermark covers the whole namespace, so the export of one job may have no gap. A job's
+    # successes are evicted oldest first, and before its failures. If it still has a success from
+    # before the cursor, none of its later runs has been evicted.
     own = state.run_indexes.get(parent.job) if state.job(parent.job) else None
     return not (own and own.done and state.runs[next(iter(own.done))].end_index < start.end_index)

@@ -87,7 +87,7 @@ QUEUE_TERMS = "paused or limited with =true or =false"
 @dataclass(frozen=True, slots=True)
 class RunFilter:
     tests: tuple[RunTest, ...] = ()
-    with_children: bool = False  # only a filter that asks about children matches any
+    with_children: bool = False  # child runs match only if the filter has a term about children
     parent: str = ""  # if set, only this run's children match
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
@@ -165,7 +165,7 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
 
 
 def _run_text(run: Run, spec: JobSpec) -> str:
-    """What `text=` searches. Error messages are left out, because viewers may not read them."""
+    """Returns the text that `text=` searches, without error messages, which viewers may not see."""
     kind = run.attempts[-1].error_kind if run.attempts else ""
     return " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind))).casefold()
 

@@ -27,7 +27,7 @@ PAGE_BYTES_MAX = 3 * 1024 * 1024
 TOKEN_CHARS_MAX = 2_048  # fits a worker id and an instance id of 128 four-byte characters
 
 CHECK_EVERY = 64  # items between two checks of the time slice
-TURNS_BETWEEN = 10  # event loop turns per pause; measured: one slows Raft commits, ten do not
+TURNS_BETWEEN = 10  # loop iterations per pause; with only one, Raft commits slow down
 
 BUCKET_MAX = 2_000
 SORTED_AT_ONCE = 10_000  # names per sort, which takes a few milliseconds
@@ -45,7 +45,7 @@ class Slices:
 
 
 class Slice(TimeSlice):
-    """The time slice of a request, which pauses for longer than that of a leader loop."""
+    """A request's time slice. Its pauses last longer than those of the leader's background work."""
 
     def __init__(self, clock: ClusterClock, one_pause: asyncio.Semaphore) -> None:
         super().__init__(clock)

@@ -1,4 +1,4 @@
-"""A sorted index of runs, for shards whose own order was disturbed by runs that moved in."""
+"""A sorted index of runs, for shards whose runs are out of order after a namespace moved in."""
 
 from __future__ import annotations
 
@@ -20,13 +20,14 @@ _Key = TypeVar("_Key", bound=tuple[Any, ...])
 
 
 class RunOrder(Generic[_Key]):
-    """Built by the first request after a move, and extended by each later request.
+    """Runs sorted by a key. The first request after a move builds it, and later ones extend it.
 
     Args:
         key: returns a run's sort key, which starts with a cluster time and ends with its name, or
             None to leave the run out.
         index: returns the log index at which a run got its key.
-        since: yields at least the runs that got their key after an index. Must tolerate pauses.
+        since: yields at least the runs that got their key after an index. The state may change
+            between items.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class RunOrder(Generic[_Key]):
         self._one_update = asyncio.Lock()
 
     async def update(self, pace: TimeSlice) -> int:
-        """Returns the log index up to which the order is complete."""
+        """Adds new runs to the order; returns the log index up to which it is complete."""
         async with self._one_update:
             state = self._replica.state
             arrival, until = state.moves.arrival, state.index
@@ -68,7 +69,7 @@ class RunOrder(Generic[_Key]):
             key = keys[-1]
 
     def before(self, key: _Key) -> Iterator[tuple[_Key, Run | None]]:
-        """As `after`, backwards."""
+        """Yields the earlier keys in descending order, with their runs as in `after`."""
         while keys := self._keys[max(0, (at := bisect_left(self._keys, key)) - KEYS_AT_ONCE) : at]:
             yield from map(self._with_run, reversed(keys))
             key = keys[0]

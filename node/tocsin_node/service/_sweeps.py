@@ -2,9 +2,10 @@
 
 request --> find matching runs --> SweepRuns, SweepRuns, ... , SweepRuns(last) --> response
 
-Each batch is its own log entry, so the node does other work in between. A sweep outlives its call,
-and a call with the same request id joins it. After a leader change the caller retries, and the new
-leader continues from the state. `core_runs.concerns` decides which runs still need the change.
+Each batch is its own log entry, so the node does other work in between. Such a request (a sweep)
+outlives its call, and a call with the same request id joins it. After a leader change the caller
+retries, and the new leader continues from the state. `core_runs.concerns` decides which runs still
+need the change.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Sweeps:
         The caller must have passed a read barrier.
 
         Args:
-            holder: whose share of the node's limit a new sweep uses while it runs.
+            holder: the namespace or principal charged for a new sweep under `SWEEPS_MAX`.
 
         Raises:
             RequestError, RaftError: as for any write. Batches already applied stay applied.

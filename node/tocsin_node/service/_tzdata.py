@@ -42,7 +42,7 @@ from tocsin_node.schedule import (
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import CHECK_EVERY, Page, Slices, decode_token, encode_token
 
-PAGE_JOBS_MAX = 5_000  # most jobs examined for one page, however few of them move
+PAGE_JOBS_MAX = 5_000  # jobs examined per page, even if few of them have a changed time
 AHEAD_MS = 2 * 366 * DAY_MS  # how far a preview looks for the first occurrence that moves
 SORTED_PART = 5_000
 BEGIN_TRIES = 5
@@ -174,7 +174,7 @@ class Tzdata:
             yield name
 
     def _move(self, update: _Update, job: Job) -> cluster_pb2.TzdataMove | None:
-        """The first occurrence of a job that the update moves; None if none within two years."""
+        """Returns the first occurrence whose time the update changes; None if none in two years."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         calendars = tuple(map(update.calendar, state.calendars_of(job.template)))
         schedules, plan = planner.by_rules(state, job, update.rules, calendars)

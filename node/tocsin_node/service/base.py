@@ -25,7 +25,7 @@ from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # most tries of one write under concurrent changes
 
-SETTLE_STEPS_MAX = 1_000  # per write; 87 steps settle a day of a job that is due every second
+SETTLE_STEPS_MAX = 1_000  # per write; a day's backlog of a job due every second takes 87 steps
 
 _T = TypeVar("_T")
 
@@ -64,8 +64,8 @@ def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> 
         begun: whether the call had already changed something before these parts.
 
     Raises:
-        OutcomeUnknown: one part failed in Raft and others may have been applied. Its own error
-            would wrongly claim that nothing changed.
+        OutcomeUnknown: one part failed in Raft and others may have been applied. The failed part's
+            error would wrongly claim that nothing changed.
     """
     answers: list[_T] = []
     failed: list[BaseException] = []

@@ -1,4 +1,4 @@
-"""Bounds the calls that a node handles at once. The others wait in turns per principal.
+"""Bounds the calls that a node handles at once. Waiting calls are served round-robin by principal.
 
 A call waits on the node that handles it, after its permission was checked, so nobody can use up
 another namespace's share. Each message of a trigger stream counts as a call. Other streams do not
@@ -26,15 +26,16 @@ from tocsin_node.service.routing import UnaryHandler
 RUNNING_MAX = 256
 RUNNING_EACH_MAX = 64  # most calls of one principal that are handled at once
 QUEUED_MAX = 10_000
-UNIT_BYTES = 16 * 1024  # each unit of a request's size counts as a call, to bound memory
+UNIT_BYTES = 16 * 1024  # a request counts as one more call per this size, to bound memory
 MARGIN_S = 0.25  # a call that has less time left would expire while it is handled
 
-# Clients use these to tell a slow leader from a lost one, and operators to repair the cluster.
+# ClusterService calls skip the queue: clients use them to tell a slow leader from a lost one, and
+# operators to repair the cluster.
 _NEVER_QUEUED = "ClusterService/"
 
 
 class CallQueue:
-    """The calls of one node."""
+    """The running and waiting calls of one node."""
 
     def __init__(self, replica: Replica) -> None:
         self._turns = Turns(RUNNING_MAX, RUNNING_EACH_MAX)

@@ -30,7 +30,7 @@ class CallContext:
         shard: the call is pinned to this shard, which alone must answer it.
         shard_aware: the caller knows the error reasons of shards.
         allow_partial: a read that spans shards may leave out those that cannot answer.
-        missing: the shards that it left out.
+        missing: the shards that such a read left out.
         owner: the shard that answered a call for one namespace; set by routing.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
@@ -62,7 +62,7 @@ class CallContext:
     def request_key(
         self, request_id: str, digest: bytes, now_ms: int, namespace: str = ""
     ) -> RequestKey:
-        """Identifies a write. The id is never scoped by token, so retries survive a rotation."""
+        """Builds a write's key. It does not depend on the token, so retries survive a rotation."""
         sent_ms = min(self.request_time_ms, now_ms)  # the caller's clock may be ahead
         if self.caller is ANONYMOUS:
             return RequestKey(request_id, digest, sent_ms)

@@ -63,7 +63,7 @@ class DiagnosticMethods:
         return response
 
     async def _probe_disk(self) -> DiskProbe:
-        """Callers share one probe, so a stuck disk holds only one thread."""
+        """Times a few synced writes. Callers share one probe, so a stuck disk blocks one thread."""
         if self._disk_probe is None or self._disk_probe.done():
             config, node_id = self._replica.config, self._replica.engine.node_id
             self._disk_probe = spawn(

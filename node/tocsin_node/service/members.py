@@ -119,7 +119,7 @@ class MemberMethods:
             )
 
     def _recorder(self, target: str, context: CallContext) -> Callable[[], Awaitable[object]]:
-        """Returns a function that logs the access. It needs schema 5, as member changes do."""
+        """Returns a function that adds the call to the access log, which needs schema 5."""
         action = RecordAction(RequestKey("", b"", actor=context.actor()), target)
         return lambda: self._replica.execute(action, timeout=context.timeout_s(), reserved=True)
 

@@ -32,12 +32,12 @@ class Route(Enum):
 
 
 class Scope(Enum):
-    """Which shard handles a call that is not pinned.
+    """Which shard handles a call, unless the caller has pinned it to one.
 
-    In every scope, a request that names exactly one namespace goes to that namespace's owner.
+    In every scope, a request that names exactly one namespace goes to the shard that holds it.
     """
 
-    OWNER = auto()  # a request that names no namespace needs none, and any shard answers it
+    OWNER = auto()  # the namespace's shard, or any shard if the request names no namespace
     SPANS = auto()  # the receiving node splits the call and merges the responses
     HOME = auto()
     SHARD = auto()  # the shard whose port was called

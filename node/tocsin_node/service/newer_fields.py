@@ -1,6 +1,7 @@
 """Keeps a node from forwarding a request to an older leader that would ignore part of it.
 
-The Python client asks for the schema before it sends such a request. Other callers may not.
+The Python client checks the cluster's command schema before it sends such a request. Other callers
+may not.
 """
 
 from __future__ import annotations

@@ -13,7 +13,11 @@ from tocsin_node.service.access.caller import ALL, Caller, Role
 
 
 def holder(caller: Caller, namespace: str = "") -> str:
-    """Whose share a call uses: the namespace that it names, the caller's only one, or its own."""
+    """Returns whose share of a per-node limit a call uses.
+
+    That is the namespace that the call names, or else the only namespace that the caller may read,
+    or else the caller itself.
+    """
     if namespace and namespace != ALL:
         return namespace
     readable = caller.scopes[Role.VIEWER]

@@ -162,7 +162,7 @@ class QueueService(ServiceBase):
         return queue_pb2.DeleteQueueResponse()
 
     def _sharing(self, kind: ScopeKind, name: str) -> Sharing | None:
-        """None unless other shards have the queue too. Raises WRONG_SHARD outside home."""
+        """Returns `sharing` for a queue if there are shards. Raises WRONG_SHARD outside shard 0."""
         if kind is not ScopeKind.QUEUE:
             return None
         if self._replica.config.shard_id:
@@ -299,7 +299,7 @@ class QueueService(ServiceBase):
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
                     counts[key, run.lease is not None] += 1
         for key in {key for key, _ in counts} if sees_all else ():
-            counts[key, True] = state.held_in((kind, key))  # exact, unlike the sliced scan
+            counts[key, True] = state.held_in((kind, key))  # exact; the scan above pauses
         return counts
 
 

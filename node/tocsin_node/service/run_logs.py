@@ -63,7 +63,7 @@ def _locate(
 
 
 def log_stores(replica: Replica) -> dict[str, str]:
-    """The addresses that store logs, without loopback ones that other hosts cannot use."""
+    """Returns the URL of each member's log store, except loopback ones that others cannot reach."""
     members, listed = replica.engine.members, replica.config.web_urls()
     return {
         node: listed.get(node) or f"{'http' if is_loopback(address) else 'https'}://{address}"

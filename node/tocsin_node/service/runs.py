@@ -60,7 +60,7 @@ PIECE_RUNS = 10_000  # run names that a watch reads at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
 JOBS_LISTED_MAX = 100  # most jobs listed in the dry run of a filter
-TIME_BASE = 2**62  # a revision from here on is a cluster time; see shards/spanning/watch.py
+TIME_BASE = 2**62  # a revision this high encodes a cluster time (shards/spanning/watch.py)
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
 _Frames = AsyncGenerator[run_pb2.WatchRunsResponse, None]
@@ -181,7 +181,7 @@ class RunService:
         page = Page(admission.page_size(request.page_size, faults))
         faults.refuse_if_any()
         await self._fresh(False, context)
-        self._replica.require_schema(6)  # Before it, evictions are not recorded.
+        self._replica.require_schema(6)  # Earlier schemas do not record evictions.
         self._refuse_undone(0)
         return context.caller.narrow(parent), wanted, page
 
@@ -294,14 +294,15 @@ class RunService:
     async def _retry_downstream(
         self, request: run_pb2.RetryRunsRequest, retried: list[str], context: CallContext
     ) -> list[run_pb2.ItemResult]:
-        """Retries the runs that failed because they needed these. A repeat does the rest."""
+        """Retries the runs that failed because they needed those in `retried`. Safe to repeat."""
         state, pace = self._replica.state, self._slices.begin()
         causes = filter(None, map(state.runs.get, retried))
         found: list[str] = []
         for name in unmet_because_of(state, causes, context.caller.operates):
             found += filter(None, [name])
             await pace.pause_if_expired()
-        # The last run first: if the leader is lost, a repeat still reaches the others.
+        # Retry the furthest downstream first, so that after a leader change a repeat can still find
+        # the remaining runs through their failed upstream runs.
         names = tuple(reversed(found))
         body = digest("RetryRuns", names)
         request_id = f"{request.request_id}.{body.hex()[:8]}"
@@ -315,7 +316,7 @@ class RunService:
     def _key(
         self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
     ) -> RequestKey:
-        """With shards, the record of a request for one namespace must move with that namespace."""
+        """Builds a request key. With shards it is scoped to the namespace, and so moves with it."""
         key = context.request_key(request_id, body, self._replica.clock.now_ms())
         is_sharded = self._replica.state.sharding.is_sharded
         return replace(key, scope=namespace) if namespace and is_sharded else key
@@ -357,11 +358,12 @@ class RunService:
             part = names[at : at + SLICE_RUNS]
             own = key if at == 0 else replace(key, id=f"{key.id}.{at}")
             change = command(own, part)
-            # A leader that predates schema 5 could not answer the repeat of a shorter slice.
+            # Shorten a cancel batch only from schema 5 on: an older leader could not answer a
+            # repeat of the shortened batch.
             if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
                 change = command(own, splitting.cancellable(self._replica.state, part))
             refusals = await self._execute(change, context)
-            part = names[at : at + len(refusals)]  # a repeated slice keeps its first length
+            part = names[at : at + len(refusals)]  # a repeated batch keeps its original length
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
         return results
 
@@ -549,7 +551,7 @@ class RunService:
             yield frame
 
     async def _changed_before_feed(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
-        """Like `feed.changed_after`, for a revision that is older than the feed.
+        """Returns changed runs for a revision older than `state.feed`, the list of recent changes.
 
         Scans all runs once into `watch.backlog`. Also returns the revision that the scan covers.
         """
@@ -581,8 +583,8 @@ class _Watch:
     filter: RunFilter
     revision: int
     changed: asyncio.Event
-    # For a watch that began before the feed: runs by the revision of their last change, oldest
-    # first.
+    # For a watch whose revision is older than `state.feed`: the runs still to send, by the revision
+    # of their last change, oldest first.
     backlog: deque[tuple[int, list[str]]] = field(default_factory=deque)
     backlog_until: int = 0
 
@@ -612,17 +614,20 @@ def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> boo
 
 
 def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:
-    """The runs that can match, oldest first. None if that is all runs."""
+    """Returns the runs that can match, oldest first; None if all runs must be scanned."""
     if wanted.parent:
         return state.families.children.get(wanted.parent, ())
     own = state.run_indexes.get(parent.job)
     if not parent.job or (wanted.with_children and own is not None and own.children is not None):
-        return None  # the only order that has both a job's runs and its children
+        return None  # Only `state.runs` orders a job's runs and its children together.
     return state.runs_by_job.get(parent.job, ())
 
 
 def _may_have_arrivals(state: State) -> bool:
-    """Moved runs are not stored in order of creation. A restore forgets past moves."""
+    """Whether runs may have moved here from another shard, and so be out of creation order.
+
+    A restore forgets past moves, so any restored shard counts.
+    """
     is_restored = state.sharding.is_sharded and state.restored is not None
     return state.moves.arrival is not None or is_restored
 

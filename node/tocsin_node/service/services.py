@@ -22,7 +22,7 @@ from tocsin_node.service.workers.service import WorkerService
 
 
 class Services:
-    """Create this before the engine starts, so that indexes are built while the state loads."""
+    """All services. Create them before the engine starts, so indexes build as the state loads."""
 
     def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
         replica, dispatcher = group.replica, group.dispatcher

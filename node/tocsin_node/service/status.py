@@ -326,5 +326,5 @@ def _shortened(error: RequestError, text_bytes: int, count: int) -> RequestError
 
 
 def _wire_bytes(status: status_pb2.Status) -> int:
-    """gRPC sends the message percent-encoded, and the whole status again in base64."""
+    """Returns a status's size in gRPC: the percent-encoded message, plus all of it in base64."""
     return len(quote(status.message, safe=_UNESCAPED)) + (status.ByteSize() + 2) // 3 * 4

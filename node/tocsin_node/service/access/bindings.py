@@ -1,4 +1,4 @@
-"""Validates bindings, and finds the roles that they give an identity."""
+"""Validates bindings, the rules that map single sign-on claims to roles, and applies them."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ class Caller:
 
     @functools.cached_property
     def party(self) -> str:
-        """The key for fair queuing and limits. A team's principals share one, so more gain none."""
+        """The key for fair queuing and limits. A team has one, however many principals it adds."""
         return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:
@@ -64,14 +64,14 @@ class Caller:
             raise self.missing(role, scope, purpose)
 
     def missing(self, role: Role, scope: str = "", purpose: str = "") -> RequestError:
-        """The denial that names the missing role."""
+        """Returns a PERMISSION_DENIED error that names the missing role."""
         name = f"{role}:{printable(scope[:64])}" if scope not in ("", ALL) else str(role)
         message = f"{self.name} needs the role {name} {purpose}".rstrip()
         return RequestError("PERMISSION_DENIED", message, detail={"role": name})
 
     @property
     def sees_totals(self) -> bool:
-        """Whether counts may include every namespace."""
+        """Whether the caller may see counts that include every namespace."""
         return self.has(Role.MONITOR) or self.has(Role.VIEWER)
 
     def operates(self, name: str) -> bool:
@@ -83,7 +83,7 @@ class Caller:
         return self.has(Role.VIEWER, namespace_of(name))
 
     def narrow(self, parent: Parent, role: Role = Role.VIEWER) -> Parent:
-        """Restricts a list, watch or sweep to the namespaces where the caller has a role."""
+        """Restricts a list, watch or bulk change to the namespaces where the caller has a role."""
         return parent if self.has(role) else replace(parent, permitted=self.scopes[role])
 
     def visible_queues(self, access: Access) -> frozenset[str] | None:
@@ -97,7 +97,8 @@ class Caller:
         """Checks that the caller may store this definition.
 
         Args:
-            is_dev: An admin needs no grant, because `tocsin dev` adds it when a run waits.
+            is_dev: whether this is `tocsin dev`. An admin may then use a queue that is not granted
+                to the namespace, because `tocsin dev` adds the grant when a run waits.
         """
         self.require(Role.EDITOR, namespace_of(name))
         if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):

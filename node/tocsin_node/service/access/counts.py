@@ -12,7 +12,7 @@ from tocsin_node.service.access.caller import Caller, Role
 async def restrict_status(
     status: cluster_pb2.GetStatusResponse, state: State, caller: Caller, time_slice: TimeSlice
 ) -> None:
-    """Leadership and membership stay visible: every client needs them to find the leader."""
+    """Hides cluster-wide data, except leadership and membership, which every client needs."""
     if caller.sees_totals:
         return
     for field in ("alarms", "restored", "process_id"):

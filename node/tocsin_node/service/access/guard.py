@@ -1,8 +1,9 @@
 """Authenticates and authorizes every call, and closes streams whose access has changed.
 
 A token that is valid in this node's own state passes without waiting. Anything else is decided by
-a confirmed leader, because a follower may not have applied a new token or role yet. In a shard
-other than home, that leader first takes what home has committed.
+a confirmed leader, because a follower may not have applied a new token or role yet. The access
+rules are stored in shard 0 (home), so the leader of another shard first updates its copy from
+there.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ OUT_OF_TOUCH_MS = 60_000  # after this long without a leader, replicated tokens 
 FAILURES_PER_TICK_MAX = 20  # per address
 DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # per principal and method
-WORKER_STREAMS_MAX = 2_500  # a fleet shares one principal
+WORKER_STREAMS_MAX = 2_500  # higher, because many workers share one principal
 TARGET_LENGTH_MAX = 256
 PUBLIC_BYTES_MAX = 64 * 1024
 PUBLIC_PER_TICK_MAX = 200
@@ -72,14 +73,14 @@ class Guard:
         router: Router,
         admins: Iterable[bytes] | None,
     ) -> None:
-        self.source: RuleSource | None = None  # None at home
+        self.source: RuleSource | None = None  # None in the home shard
         self._replica = replica
         self._leadership = leadership
         self._router = router
         self._configured = admins is not None
         self._verifier = Verifier(admins or ())
         self._touch_ms: int | None = None  # elapsed time of the last contact with a leader
-        self._tick_time_ms = 0  # cluster time, for other threads
+        self._tick_time_ms = 0  # cluster time at the last tick, which other threads may read
         self._failures = Counter[str]()  # in this tick, by address
         self._denials = 0  # in this tick
         self._public = Counter[str]()  # calls without a token in this tick, by address
@@ -207,7 +208,7 @@ class Guard:
                 log.warning("denied %s from %s: %s", method.name, context.peer(), error.message)
 
     def metrics_status(self, authorization: str) -> HTTPStatus:
-        """Decides a request for /metrics from local state. Any thread may call this."""
+        """Authorizes a request for /metrics from local state. Any thread may call this."""
         sha256 = bearer_hash(authorization)
         state = self._replica.state
         caller = self._verifier.caller(state, sha256, max(self._tick_time_ms, state.time_ms))
@@ -219,9 +220,10 @@ class Guard:
         return self._verifier.caller(self._replica.state, sha256, self._replica.clock.now_ms())
 
     def _defer_worker(self, sha256: str) -> None:
-        """After a restore, raises an error that workers of every release retry.
+        """Raises a retryable error for a worker whose token is, or may be, suspended by a restore.
 
-        UNAUTHENTICATED would end them. Stale local state is harmless, as they also try other nodes.
+        UNAUTHENTICATED would make the worker exit, whereas every release retries these errors.
+        Stale local state is harmless, because workers also try other nodes.
         """
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         if self._awaits_incarnation():
@@ -231,11 +233,11 @@ class Guard:
             raise RequestError("TOKEN_SUSPENDED", invalid_token(state, sha256, now_ms).message)
 
     def _awaits_incarnation(self) -> bool:
-        """After a restore, tokens are suspended only when the new incarnation begins."""
+        """Whether the state predates a restore's new incarnation, which suspends the old tokens."""
         return self._replica.engine.cluster_incarnation not in ("", self._replica.state.incarnation)
 
     def _trusts(self, caller: Caller) -> bool:
-        """Whether the local state is recent enough to vouch for a caller."""
+        """Whether this node heard from a leader recently enough to accept the caller's token."""
         if caller.is_root_token:
             return True
         now_ms = self._replica.clock.elapsed_ms()
@@ -257,7 +259,7 @@ class Guard:
     async def _second_opinion(
         self, method: Method, local: Caller | None, context: CallContext
     ) -> Caller:
-        """Asks the leader about a call that the local state would reject, within a budget."""
+        """Asks the leader about a call that local state would reject. Rate-limited by address."""
         address, failures = context.peer(), self._failures
         if failures[address] >= FAILURES_PER_TICK_MAX:
             if local is not None:
@@ -319,7 +321,8 @@ class Guard:
             self._check_streams()
 
     def _check_streams(self) -> None:
-        verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}  # a fleet shares one token
+        # cached, as workers share tokens
+        verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}
         for interrupt, context in list(self._streams.items()):
             key = context.authorization, context.caller.roles, context.caller.index
             if key not in verdicts:
@@ -334,6 +337,6 @@ class Guard:
             return not state.access.enabled
         if not self._trusts(caller):
             return False
-        if state.index < caller.index:  # the leader vouched for it, and this node is behind
+        if state.index < caller.index:  # The leader accepted a token that is not applied here yet.
             return True
         return self._local_caller(bearer_hash(context.authorization)) == caller

@@ -28,7 +28,8 @@ def import_keys(document: Mapping[str, Any]) -> list[jwk.Key]:
     listed = document.get("keys")
     for each in listed[:KEYS_MAX] if isinstance(listed, list) else ():
         with contextlib.suppress(*_MALFORMED):
-            is_strong = each["kty"] == "EC" or len(each["n"]) * 6 >= RSA_BITS_MIN  # base64
+            # 6 bits per base64 character
+            is_strong = each["kty"] == "EC" or len(each["n"]) * 6 >= RSA_BITS_MIN
             if each["kty"] in ("RSA", "EC") and is_strong and each.get("use", "sig") == "sig":
                 keys.append(jwk.import_key(each))
     return keys
@@ -58,7 +59,7 @@ class IdToken:
         self._registry.allowed = self.issuer.algorithms
 
     def is_signed_by(self, keys: Sequence[jwk.Key]) -> bool:
-        """Keys and key URLs in the token's own header are ignored."""
+        """Whether one of `keys` signed the token. Keys and key URLs in its header are ignored."""
         for key in keys:
             if self._header.get("kid") in (None, key.kid) or key.kid is None:
                 with contextlib.suppress(*_MALFORMED):
@@ -97,7 +98,8 @@ class IdToken:
             raise _refused("issuer", why)
         audiences = named if isinstance(named, list) else [named]
         for each in same:
-            # With several audiences, the token may have been given to any of the others.
+            # A token with several audiences may have been issued to any of them, so its authorized
+            # party (azp) must be this cluster.
             is_ours = len(audiences) == 1 or self.claims.get("azp") == each.audience
             if each.audience in audiences and is_ours:
                 return each

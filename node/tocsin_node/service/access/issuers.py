@@ -36,7 +36,7 @@ _NO_EXTRA = "single sign-on needs an extra on this node: pip install 'tocsin[nod
 
 @dataclass(frozen=True)
 class Identity:
-    """What a verified token says. Each claim has a list of values, which are all text."""
+    """The identity in a verified ID token. Each claim maps to its values, as strings."""
 
     issuer: IssuerConfig
     principal: str
@@ -95,7 +95,7 @@ class Issuers:
         self._keys = {
             each.name: Keys(each, config.path.parent, elapsed_s) for each in config.issuers
         }
-        self._thread = ThreadPoolExecutor(1, "id-tokens")  # only computes, so it never hangs
+        self._thread = ThreadPoolExecutor(1, "id-tokens")  # does no I/O, so it never hangs
 
     def close(self) -> None:
         self._thread.shutdown(wait=False)
@@ -138,7 +138,7 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
     names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
     display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
     if "false" in claims.get("email_verified", ()):
-        claims.pop("email", None)  # Anybody could have typed it.
+        claims.pop("email", None)  # An unverified address proves nothing.
     for claim, value in (issuer.require or {}).items():
         if value not in claims.get(claim, ()):
             message = f"the ID token was refused: its claim {claim} lacks the required value"
@@ -156,7 +156,7 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
 
 
 def _flattened(claims: Mapping[str, Any], depth: int = 0) -> dict[str, dict[str, None]]:
-    """Names nested claims with dots. A claim whose own name has dots outranks a nested one."""
+    """Flattens nested claims to dotted names. On a clash, the claim that is not nested wins."""
     nested: dict[str, dict[str, None]] = {}
     own: dict[str, dict[str, None]] = {}
     for name, value in claims.items():

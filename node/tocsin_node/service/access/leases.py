@@ -1,4 +1,4 @@
-"""Ties leases and fences to principals. A fencing token is public, so it proves nothing."""
+"""Checks callers' rights to leases and fences. A fencing token is public, so it is no proof."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ _Report = TypeVar("_Report", bound=Complete | Release | SaveCheckpoint | Success
 
 
 def instance_id(caller: Caller, chosen: str) -> str:
-    """Prefixes a worker's own id, so that it cannot take over another principal's session."""
+    """Prefixes a worker's instance id with its principal, so it cannot take another's session."""
     return chosen if caller is ANONYMOUS else f"{caller.name}/{chosen}"
 
 
 def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
-    """Whether a lease is the caller's, or is over and belonged to a queue that it serves."""
+    """Whether the caller holds this lease or, if the lease has ended, serves the run's queue."""
     run = state.runs.get(name)
     if run is None or token > state.index:  # a guessed token might be granted in the meantime
         return False
     lease = run.stage.lease
     if lease is not None and lease.token == token:
         return lease.instance_id.startswith(f"{caller.name}/")
-    if team_of(caller.name) not in ("", namespace_of(name)):  # the queue was another team's before
+    if team_of(caller.name) not in ("", namespace_of(name)):  # The run is another team's.
         return False
     return caller.has(Role.WORKER, state.queue_of(run))
 
@@ -70,7 +70,7 @@ def require_advance(state: State, caller: Caller, run: str, token: int, resource
 
 
 def require_fence_read(state: State, caller: Caller, resource: str) -> None:
-    """A fence is visible to the viewers and workers of every namespace that may advance it."""
+    """Raises unless the caller is a viewer or worker of a namespace that may advance the fence."""
     if caller.has(Role.VIEWER):
         return
     for policy in (state.access.policy(namespace_of(resource)), *state.access.namespaces.values()):

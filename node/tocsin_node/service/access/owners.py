@@ -1,4 +1,4 @@
-"""What an owner may ask of AccessService. Checks that need the state are in core/rules/teams.py."""
+"""Limits namespace owners' use of AccessService. core/rules/teams.py checks against the state."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def applying_team(caller: Caller, request: access_pb2.ApplyAccessRequest) -> str
 
 
 def revoking_team(caller: Caller, access: Access, token_id: str) -> str:
-    """The namespace of a token that an owner revokes. Other tokens appear not to exist."""
+    """Returns a token's namespace if the caller owns it; otherwise raises TOKEN_NOT_FOUND."""
     token = access.tokens.get(token_id)
     team = "" if token is None else team_of(token.principal)
     if not (team and caller.has(Role.OWNER, team)):
@@ -51,7 +51,7 @@ def revoking_team(caller: Caller, access: Access, token_id: str) -> str:
 
 
 def listing_filter(caller: Caller, parent: str) -> Callable[[Any], bool]:
-    """Decides which records ListAccess returns."""
+    """Returns a predicate for the records that ListAccess may show to the caller."""
     if parent:
         caller.require(Role.OWNER, parent)
     elif caller.has(Role.ADMIN):

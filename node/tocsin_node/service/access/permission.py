@@ -18,11 +18,11 @@ class Permission:
 
     Attributes:
         roles: the caller must hold one of these somewhere. Empty: any valid token will do.
-        namespaces: finds those that a request names; the first role is required in each. For
+        namespaces: returns the namespaces that a request names; `roles[0]` is required in each. For
             lists, batches and streams, the handler must also check every item.
-        target: for a call whose handler proposes no command with a request key, names what it
-            acts on. The call is then added to the administrative access log before it runs.
-        public: it needs no token. The guard bounds the size and rate of such calls instead.
+        target: returns what a request acts on. If set, the guard adds the call to the access log
+            before it runs. It is for handlers that propose no command that would be logged.
+        public: the call needs no token. The guard bounds the size and rate of such calls instead.
     """
 
     roles: tuple[Role, ...]
@@ -38,7 +38,7 @@ class Permission:
 PUBLIC = Permission((), public=True)
 ANY_TOKEN = Permission(())
 ADMIN = Permission((Role.ADMIN,))
-ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))  # the handler confines an owner
+ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))  # the handler limits an owner's scope
 MONITOR = Permission((Role.MONITOR,))
 BACKUP = Permission((Role.BACKUP,))
 
@@ -89,12 +89,12 @@ def of_runs(request: Any) -> list[str]:
 
 
 def of_parent(request: Any) -> list[str]:
-    """The parent's namespace. Without one, the handler filters with `Caller.narrow`."""
+    """Returns the namespace of `request.parent`. If unset, the handler must use `Caller.narrow`."""
     return [namespace_of(request.parent)] if request.parent else []
 
 
 def namespaces_of(names: Iterable[str], slashes: int = 1) -> list[str]:
-    """The namespaces of names. One with fewer slashes than a full name is in the default one."""
+    """Returns each name's namespace; the default one if the name has fewer than `slashes`."""
     return [
         namespace_of(name) if name.count("/") >= slashes else DEFAULT_NAMESPACE
         for name in names

@@ -14,7 +14,7 @@ from tocsin_node.service.context import CallContext
 
 
 def redact(response: Message, caller: Caller) -> None:
-    """Changes the response in place. Finds jobs and runs at any depth, so new RPCs are covered."""
+    """Redacts the jobs and runs in a response in place, at any depth, so new RPCs are covered."""
     if not caller.has(Role.OPERATOR) and caller.scopes[Role.VIEWER] != caller.scopes[Role.OPERATOR]:
         _walk(response, caller)
 

@@ -27,7 +27,7 @@ _sequence = attrgetter("sequence")
 
 
 class AccessService(SignInCalls):
-    """Grants and quotas can be stored before `auth:` is enabled; tokens cannot."""
+    """Implements AccessService. Grants and quotas work without `auth:`, but tokens need it."""
 
     async def WhoAmI(  # noqa: N802
         self, request: access_pb2.WhoAmIRequest, context: CallContext
@@ -52,7 +52,8 @@ class AccessService(SignInCalls):
     ) -> access_pb2.ApplyAccessResponse:
         faults, team = Violations(), owners.applying_team(context.caller, request)
         body = (*_messages.read_policy(request, faults), request.merge, request.prune)
-        # Only when set, so that a retry through an older leader has the same fingerprint.
+        # Newer fields enter the request's digest only when set, so that an older leader computes
+        # the same digest for a retry.
         newer: list[object] = ["reinstate"] if request.reinstate else []
         bindings = read_bindings(request, faults)
         self._check_issuers(bindings, faults)
@@ -205,7 +206,7 @@ class AccessService(SignInCalls):
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
         for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
-            if request.administrative_only:  # this log's sequence numbers have gaps anyway
+            if request.administrative_only:  # The numbers skip other events, so check for eviction.
                 proto.follows_gap = not request.newest_first and after < evicted
             else:
                 proto.follows_gap = abs(event.sequence - after) > 1
@@ -216,7 +217,7 @@ class AccessService(SignInCalls):
         return response
 
     def _may_revoke(self, command: commands.ApplyAccess) -> bool:
-        """Whether a request may revoke access. Its effect is ignored, so that repeats count too."""
+        """Whether a request could revoke access, even if it is a repeat that changes nothing."""
         if command.prune or command.bindings or not command.merge:
             return True
         stored = self._replica.state.access.tokens
@@ -246,7 +247,7 @@ def merge_plans(plans: list[access_pb2.PlanAccessResponse]) -> access_pb2.PlanAc
 
 
 def _needs_schema_6(principal: access_pb2.Principal) -> bool:
-    """Whether it needs schema 6: older nodes do not know owners or confine team principals."""
+    """Whether a principal is an owner or belongs to a team, which older nodes cannot enforce."""
     is_owner = any(role.startswith(f"{Role.OWNER}:") for role in principal.roles)
     return is_owner or bool(team_of(principal.name))
 
@@ -257,7 +258,7 @@ def _require_auth(context: CallContext) -> None:
 
 
 def _prefixes(names: set[str]) -> list[str]:
-    """The names themselves, or shorter prefixes of them if a policy cannot hold so many."""
+    """Returns the fence names, shortened to common prefixes if there are too many for a policy."""
     length = max(map(len, names), default=0)
     while len(names) > _messages.LIST_MAX // 2:
         length -= 1

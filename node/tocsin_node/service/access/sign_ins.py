@@ -39,7 +39,8 @@ class SignInCalls(ServiceBase):
     def __init__(self, replica: Replica, slices: Slices) -> None:
         super().__init__(replica)
         self._slices = slices
-        # Waits for the other shards, given whether a change may revoke access, and a timeout.
+        # Waits for the other shards to copy a change. Takes whether it may revoke access, and a
+        # timeout.
         self.spread: Callable[[bool, float], Awaitable[None]] | None = None
         self.issuers = Issuers(replica.config, lambda: replica.clock.elapsed_ms() / 1000)
 
@@ -141,7 +142,7 @@ class SignInCalls(ServiceBase):
             raise RequestError("SHARD_REFUSED", message)
 
     def _check_issuers(self, bindings: Iterable[Binding], faults: Violations) -> None:
-        """A new or changed binding must name a configured issuer, so that a typo is noticed."""
+        """Rejects a new or changed binding whose issuer is not configured, to catch typos."""
         known = [each.name for each in self.issuers.configured]
         stored = self._replica.state.access.sign_ins.bindings
         for at, each in enumerate(bindings):
@@ -151,7 +152,7 @@ class SignInCalls(ServiceBase):
                 faults.expected(f"bindings[{at}].issuer", each.issuer, allowed)
 
     async def _own_session(self, context: CallContext) -> SignInSession | None:
-        """Waits briefly if the leader vouched for a session that this node has not applied yet."""
+        """Returns the caller's sign-in session, waiting briefly if it is not applied here yet."""
         caller = context.caller
         if not caller.name.startswith(SIGNED_IN_PREFIX):
             return None

@@ -23,7 +23,7 @@ def bearer_hash(authorization: str) -> str:
 
 
 class Verifier:
-    """Maps token hashes to callers. Comparing hashes needs no constant-time comparison."""
+    """Maps token hashes to callers. Only hashes are compared, so timing reveals no secret."""
 
     def __init__(self, admins: Iterable[bytes]) -> None:
         self._admins = {sha256[:TOKEN_ID_LENGTH]: sha256 for sha256 in map(bytes.hex, admins)}

@@ -201,7 +201,7 @@ class ApplyCall:
                 for part, key in zip(parts, keys, strict=True):
                     command, refused = await self._decide(key, part, create, decide)
                     storing = self._store(command, part, refused)
-                    # The call reports every failure, through `all_answers`.
+                    # `spawn` need not log a failure, because `all_answers` raises it below.
                     stored.append(spawn(storing, "storing jobs", expected=(Exception,)))
             finally:
                 answers = await asyncio.gather(*stored, return_exceptions=True)
@@ -218,7 +218,7 @@ class ApplyCall:
     def _cut(
         self, wanted: dict[int, Wanted], round_: int
     ) -> tuple[list[_Part], Iterator[RequestKey]]:
-        """The parts and their keys. With shards, both depend only on one namespace's jobs."""
+        """Splits jobs into parts with request keys. With shards, each namespace is split alone."""
         if not self._replica.state.sharding.is_sharded:
             numbered = [(n, part, self._request.scope) for n, part in enumerate(_parts(wanted))]
         else:
@@ -324,7 +324,7 @@ def _counted(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _has_foreign_upstream(one: Wanted) -> bool:
-    """Whether a job depends on another namespace. It then starts a part, after earlier jobs."""
+    """Whether a job depends on another namespace. Such a job begins a new part of the batch."""
     after, needs = one.shape.after, one.shape.needs
     upstream = [each.job for each in after] + [each.job for each in needs]
     return any(namespace_of(job) != namespace_of(one.name) for job in upstream)

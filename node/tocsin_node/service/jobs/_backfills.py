@@ -161,7 +161,7 @@ class Backfills(ServiceBase):
             if change is None or state.schema >= 7:
                 downstream = sorted(filter(caller.operates, jobs - {name}))
                 return commands.CancelBackfills(key, name, tuple(downstream))
-            if not all(map(caller.operates, jobs)):  # this command cannot leave any run out
+            if not all(map(caller.operates, jobs)):  # EndBackfill cancels every job's runs.
                 raise caller.missing(Role.OPERATOR, purpose="for every job of this backfill")
             return commands.EndBackfill(key, change.id, cancelled=True)
 

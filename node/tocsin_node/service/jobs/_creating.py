@@ -1,7 +1,7 @@
 """The fast path for creating many jobs, which plans each shape only once.
 
-A shape is a definition without its payload, shared by all jobs with that definition. Jobs that need
-more than this path can express are left to the caller, which creates them one by one.
+A shape is a definition without its payload, shared by all jobs with that definition. Jobs that
+`CreateJobs` cannot express are left to the caller, which creates them one by one.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Shapes:
         )
 
     def _first_timing(self, one: Wanted, now_ms: int) -> _Timing | None:
-        """The timing of a job, with the next time of jobs that are created now."""
+        """Returns the timing of a job created now; None if the job needs the general path."""
         if has_links(one.shape):
             return None
         kept = self._resolved(one.shape)

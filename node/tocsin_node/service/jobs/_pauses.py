@@ -1,4 +1,4 @@
-"""Counts what resuming a job would start, and cancels it for `resume --skip`."""
+"""Counts the runs that resuming a paused job would start, and cancels them for `resume --skip`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-COUNTED_MAX = 2_000  # held runs
+COUNTED_MAX = 2_000  # most runs counted among those that a pause holds back
 CANCELLED_AT_ONCE = 100
 SKIPPED = "skipped when its job was resumed"
 
@@ -41,7 +41,7 @@ def catchup_count(state: State, job: Job, now_ms: int) -> int:
 async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:
     """Cancels the held runs of a job in bounded entries. A repeat continues with the rest.
 
-    A parent with a running child loses only its other children.
+    If a parent has a running child, only its other children are cancelled.
     """
     state = replica.state
     if not holds.is_holding(state, job):

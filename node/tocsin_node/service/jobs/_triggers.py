@@ -36,7 +36,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
 TRIGGERS_MAX = 1_000  # per call
-PART_TRIGGERS = 250  # per proposal or stream message; applying them is one step
+PART_TRIGGERS = 250  # per proposal or stream message, as they are applied without a pause
 UNANSWERED_MAX = 8  # a stream is not read while this many of its messages are unanswered
 STREAMS_MAX = 1_000
 VARIABLES_MAX = 256  # in the `env` of one trigger
@@ -95,7 +95,7 @@ class Triggers(ServiceBase):
     async def TriggerJobLater(  # noqa: N802
         self, request: job_pb2.TriggerJobLaterRequest, context: CallContext
     ) -> job_pb2.TriggerJobLaterResponse:
-        """A separate RPC, because an older leader would ignore a new field and run at once."""
+        """Triggers a delayed run. An older leader would ignore a delay field on TriggerJob."""
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
             raise made
@@ -302,7 +302,7 @@ class Triggers(ServiceBase):
             context.caller.require(Role.EDITOR, namespace, "to override a payload")
         trace = None
         if trigger.traceparent:
-            # Not part of the key: a retry may come from another span.
+            # The trace is not part of the request key, because a retry may come from another span.
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
         if when or has_input:
             self._require_schema(6)
@@ -315,7 +315,9 @@ class Triggers(ServiceBase):
         if job is not None and (has_input or job.template.params):
             return self._with_input(command, job, trigger, field)
         if has_input:
-            return replace(command, version=-1)  # the job may be created before this entry
+            # The job does not exist, so the input is unchecked. No job version matches -1, so a job
+            # that is created before this entry is applied rejects the trigger as a stale plan.
+            return replace(command, version=-1)
         return command if trace is None else for_schema(command, self._replica.state.schema)
 
     def _with_input(
@@ -323,7 +325,7 @@ class Triggers(ServiceBase):
     ) -> commands.TriggerJob:
         """Checks a trigger's parameters, and merges its arguments or variables into the payload."""
         if self._repeated(command.request) is not None:
-            return command  # the job may have changed since
+            return command  # A repeat is not checked again, as the job may have changed.
         faults, spec, payload = Violations(), job.template, command.payload
         values = params.given(spec, trigger.params, f"{field}params", faults)
         if payload is not None:

@@ -30,7 +30,7 @@ NEEDED_MAX = 1_000  # most upstream times that are counted
 
 
 def _needed(state: State, job: Job, time_ms: int, caller: Caller) -> Iterator[job_pb2.JobTimes]:
-    """The upstream times that a nominal time needs, by the current schedules."""
+    """Yields, for each job in `needs`, the range of its times that a run at `time_ms` needs."""
     for need in job.template.needs:
         upstream = state.job(need.job)
         if upstream is None or not caller.sees(need.job):

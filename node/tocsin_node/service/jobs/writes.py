@@ -38,7 +38,8 @@ from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.stalls.service import Stalls
 
-# Takes the names and queues of jobs, and a timeout; see shards/control/queues.py.
+# Asks the home shard for the use of limited queues. Takes (job, queue) pairs and a timeout; see
+# shards/control/queues.py.
 ClaimQueues = Callable[[Iterable[tuple[str, str]], float], Awaitable[None]]
 
 

@@ -23,7 +23,7 @@ TIMES_MAX = 2_000  # most times, and most runs, examined for one job
 ALL_TIMES_MAX = 50_000
 TIMES_PER_STEP = 32
 
-# A job is shown in the first of these states that one of its times has.
+# A job with several times in the graph shows whichever of their states comes first here.
 ORDER = (
     "failed",
     "cancelled",
@@ -88,7 +88,7 @@ def _summarise(
     if worst.state != "succeeded" or len(results) == 1:
         node.run = run.name
     job = state.job(run.job)
-    # An explanation names upstream jobs and their results.
+    # An explanation names upstream jobs and their results, so the caller must see all of them.
     if job and all(sees(need.job) for need in (*job.template.needs, *run.template.needs)):
         if _word(run) == "waiting":
             node.reason = Judge(state).explain(run)
@@ -140,7 +140,7 @@ def _results(
     ):
         results.extend(filter(None, (_at(state, job, reader, ms, runs.get(ms)) for ms in part)))
         after_ms = part[-1]
-        if after_ms <= job.anchor_time_ms:  # only times that were backfilled count here
+        if after_ms <= job.anchor_time_ms:  # Before the job existed, only backfills count.
             later = (ms for ms in runs if after_ms < ms <= job.anchor_time_ms)
             after_ms = min(later, default=job.anchor_time_ms + 1) - 1
         yield

@@ -12,7 +12,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 
 COLUMNS_MAX, ROWS_MAX = 24, 50
-_FAILED, _UNFINISHED, _SUCCEEDED = range(3)  # which rows are kept first
+_FAILED, _UNFINISHED, _SUCCEEDED = range(3)  # ranks; rows of lower rank are kept first
 
 
 def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""What the summaries mean by a late run and a failing job."""
+"""Defines a late run and a failing job for the dashboard's summaries."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ def start_ms(run: Run) -> int | None:
 
 def lateness_ms(run: Run, now_ms: int) -> int | None:
     if run.origin.cause is Cause.BACKFILL or run.stage.hand_retry_count:
-        return None  # It was asked for after its time.
+        return None  # A backfill or manual retry is requested after its due time.
     if run.template.needs:
-        return None  # It starts when other jobs have finished.
+        return None  # A run with needs waits for other jobs by design.
     is_waiting = run.stage.state is RunState.PENDING and not run.stage.attempt_count
     until_ms = now_ms if is_waiting else start_ms(run)
     return None if until_ms is None else max(0, until_ms - run.origin.due_time_ms)

@@ -12,7 +12,7 @@ from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 
 QUICK_MS = 20  # a scan this short is repeated for every caller
-REST_FACTOR = 20  # a longer one is reused for this many times its duration
+REST_FACTOR = 20  # a longer scan's result is reused for this many times its duration
 REST_MAX_MS = 60_000
 OUTDATED_MS = 120_000  # a caller waits for a new result rather than take one this old
 WAIT_S = 2.0  # below the time after which a client tries another node
@@ -33,7 +33,7 @@ class Scans:
         self._scans: dict[Hashable, _Scan] = {}  # least recently used first
 
     async def result(self, key: Hashable, compute: Callable[[], Awaitable[Message]]) -> bytes:
-        """The newest serialized result, or nothing if the first scan has not finished."""
+        """Returns the newest serialized result; empty if the first scan has not finished."""
         scan = self._scans[key] = self._scans.pop(key, _Scan())
         if len(self._scans) > RESULTS_MAX:
             evicted = self._scans.pop(next(iter(self._scans)))

@@ -19,10 +19,11 @@ def search_text(job: Job) -> str:
 
 
 class SearchTexts:
-    """Range i holds the names after `_bounds[i]`, up to and including `_bounds[i + 1]`.
+    """The searchable words of each range of job names.
 
-    A range's text is built by the first search that reaches it, and dropped when a job in it is
-    created, edited or deleted.
+    Range i holds the names after `_bounds[i]`, up to and including `_bounds[i + 1]`. A range's text
+    is built by the first search that reaches it, and dropped when a job in it is created, edited or
+    deleted.
     """
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ HOUR_MS = 3_600_000
 HOURS = 24
 EXAMPLES = 5
 GROUPS_SHOWN = 10
-GROUPS_MAX = 5_000  # further errors count as failing jobs only
+GROUPS_MAX = 5_000  # further distinct errors get no group, but their jobs count as failing
 NAMES_MAX = 1_000
 MESSAGE_CHARS = 200
 
@@ -30,7 +30,7 @@ _NUMBERS = re.compile(r"[0-9][0-9a-f]*")
 
 
 def failure_key(kind: str, message: str) -> tuple[str, str]:
-    """Errors that differ only in their numbers are grouped."""
+    """Returns the key that groups errors which differ only in their numbers."""
     return kind, _NUMBERS.sub("0", message)
 
 

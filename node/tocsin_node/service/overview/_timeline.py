@@ -14,13 +14,13 @@ from tocsin_node.planning.planner import latest_time
 from tocsin_node.service import _convert
 from tocsin_node.service.overview._runs import run_summary
 
-EXPANDED_MAX = 20  # a longer range without runs is one entry
+EXPANDED_MAX = 20  # a ledger range with more occurrences and no runs stays one entry
 
 
 def entries(
     state: State, job: Job, before_ms: int, now_ms: int
 ) -> Iterator[GetTimelineResponse.Entry]:
-    """Yields entries, newest first. The first step reads the ledger; the caller may then pause."""
+    """Yields timeline entries, newest first. The state may change after the first is yielded."""
     ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
     specs = {each.version: state.definition(job.name, each.version) for each in ranges}
     results = ResultReader(state, job)

@@ -105,7 +105,7 @@ class OverviewService(ServiceBase):
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
                 break
             await pace.pause_if_expired()
-            if self._replica.state is not state:  # replaced by a snapshot; the cache follows it
+            if self._replica.state is not state:  # A snapshot replaced the state, so search again.
                 return await self.SearchJobs(request, context)
         return response
 

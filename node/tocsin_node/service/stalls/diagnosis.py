@@ -1,4 +1,4 @@
-"""Decides why a job is stalled. Job reads, edits, the dashboard and `doctor` all report this.
+"""Finds why a job is blocked (its stalls), for job reads, edits, the dashboard and `doctor`.
 
 To add a cause, define its `Kind`, and yield its `Stall` from a method in `Diagnosis.of`. If it can
 affect a job without waiting runs, also return such jobs from `survey.suspects`.
@@ -26,7 +26,7 @@ from tocsin_node.service.stalls import kinds
 from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
-UPSTREAM_MAX = 32  # jobs that are examined behind one dependency
+UPSTREAM_MAX = 32  # most upstream jobs examined for one dependency
 
 # The sessions that serve a queue and handler; None on a node that is not the leader.
 Serving = Callable[[str, str], Sequence[Session] | None]
@@ -40,10 +40,10 @@ class _Waiting:
 
 
 class Diagnosis:
-    """Caches what jobs have in common, so use one for a single response.
+    """Finds the stalls of jobs. It caches results across jobs, so create one for each response.
 
     Args:
-        sees: Whether the caller may view a job. Other upstream jobs are not examined.
+        sees: Whether the caller may view a job. Upstream jobs that it may not view are skipped.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Diagnosis:
         return proto
 
     def _of_hold(self, job: Job) -> Iterator[Stall]:
-        """A manual hold is a stall only while runs wait. An automatic pause always is."""
+        """Yields a stall for an automatic pause, or for a manual pause that holds back due runs."""
         if not (job.paused and holds.is_holding(self._state, job.name)):
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
@@ -94,7 +94,8 @@ class Diagnosis:
         current = spec.queue, spec.handler, ()
         routes = self._waiting(job, current)
         if all(route[:2] != current[:2] for route in routes) and not (job.paused or job.finished):
-            routes[current] = _Waiting()  # a pause or a missing grant will stop its next run
+            # With no waiting run, still check what would stop the next.
+            routes[current] = _Waiting()
         for route, waiting in routes.items():
             runs = waiting.count, tuple(waiting.names), waiting.since_ms
             is_current = route[:2] == current[:2]
@@ -128,7 +129,10 @@ class Diagnosis:
         return limits.shut_words(gate) if gate is not None and gate.paused else ""
 
     def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
-        """Groups a job's waiting runs. Runs triggered for later count only once stranded."""
+        """Groups a job's waiting runs by route: their queue, handler and required worker features.
+
+        A run that is triggered for later counts only if an edit left it on an old queue or handler.
+        """
         own = self._state.run_indexes.get(job.name)
         if own is None:
             return {}
@@ -190,7 +194,7 @@ class Diagnosis:
                 )
 
     def _first_broken(self, name: str) -> Stall | None:
-        """The nearest failed or deleted job: this one, or one that it needs in order to run."""
+        """Returns a stall for the nearest failed or deleted job: `name`, or one upstream of it."""
         queue, seen = deque([(name, True)]), {name}
         while queue:
             name, needs_success = queue.popleft()

@@ -1,4 +1,4 @@
-"""The causes of a stall, and how each is reported."""
+"""The causes that block a job (stalls), and how each is reported."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from tocsin.v1 import job_pb2
 from tocsin_node.service._convert import put_time
 
-EXAMPLES = 5  # names of runs or jobs
+EXAMPLES = 5  # most run or job names listed for one stall
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,7 +15,8 @@ class Kind:
     """One cause. Its texts may contain `{subject}`, and `fix` also `{job}`.
 
     Attributes:
-        summary: The message for a monitor, who may not learn the names of jobs or handlers.
+        summary: The message for the monitor role, which may not learn the names of jobs or
+            handlers.
         about_job: The subject is a job, so only its viewers may see it.
     """
 

@@ -1,4 +1,4 @@
-"""The RPCs of JobService that list stalls and move stranded runs."""
+"""The RPCs of JobService that list blocked jobs, and move runs off an old queue or handler."""
 
 from __future__ import annotations
 
@@ -83,7 +83,8 @@ class Stalls(ServiceBase):
                 break
         response = job_pb2.MoveRunsResponse(has_more=len(outdated) > MOVES_MAX)
         del outdated[MOVES_MAX:]
-        # Each slice has its own id, so a repeat counts those that were done and does the rest.
+        # Each batch has its own request id, so a repeated call counts the finished batches and then
+        # does the rest.
         for number in count():
             part_key = replace(key, id=f"{key.id}.{number}") if number else key
             size = SLICE_RUNS if self._repeated(part_key) is None else 0

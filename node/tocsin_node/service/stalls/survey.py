@@ -33,14 +33,14 @@ def order(group: Group) -> tuple[int, int, str]:
 
 
 class _Seen:
-    """A set of names in shards, because growing or freeing one large set takes too long."""
+    """A set of names split into small sets, as growing or freeing a large one blocks too long."""
 
     def __init__(self) -> None:
         self._shards = [set[str]() for _ in range(SHARDS)]
 
     def add(self, name: str) -> bool:
         """Returns whether the name is new."""
-        shard = self._shards[(hash(name) >> 32) % SHARDS]  # a set uses the low bits itself
+        shard = self._shards[(hash(name) >> 32) % SHARDS]  # each set hashes by the low bits
         is_new = name not in shard
         shard.add(name)
         return is_new
@@ -69,7 +69,7 @@ def _waiting_or_paused(state: State, names: SortedNames) -> Iterator[str | None]
 
 
 def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
-    """The jobs that have waiting runs, a hold or a broken upstream job.
+    """Yields the jobs that have waiting runs, a pause, or a failed or deleted upstream job.
 
     A job may be repeated. None lets the caller yield to the event loop.
     """
@@ -89,7 +89,7 @@ def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
 
 
 class StallScan:
-    """The stalls of one namespace, or of all. A monitor gets counts without names."""
+    """The stalls of one namespace, or of all. The monitor role gets counts without names."""
 
     def __init__(
         self, state: State, now_ms: int, serving: Serving, caller: Caller, namespace: str
@@ -132,7 +132,7 @@ class StallScan:
         return self._namespace in ("", namespace_of(name)) and self._counts(name)
 
     def _add_pauses(self) -> Iterator[None]:
-        """A paused queue or namespace is reported even while no run waits for it."""
+        """Adds a group for each paused queue or namespace, even if no run waits for it."""
         access = self._state.access
         queues = self._caller.visible_queues(access)
         if self._namespace and access.enabled:

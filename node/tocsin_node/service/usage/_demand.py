@@ -1,7 +1,8 @@
 """Counts the runs that workers could execute, now and in the next minutes.
 
-The dispatcher's ready order cannot give these counts. It treats all runs of a job or concurrency
-key as ready until one is granted, which would start a fleet for runs that execute one at a time.
+The dispatcher's list of ready runs cannot give these counts. It treats all runs of a job or
+concurrency key as ready until one is granted, so an autoscaler would start many workers for runs
+that execute one at a time.
 """
 
 from __future__ import annotations
@@ -42,8 +43,9 @@ class Backlog:
     """A scan of the unfinished runs.
 
     Attributes:
-        ready: by queue and namespace, before the limits and pauses of those two.
-        oldest_due_ms: by namespace, of the runs that are due and have never started.
+        ready: counts of ready runs by queue and namespace, ignoring queue and namespace limits and
+            pauses.
+        oldest_due_ms: for each namespace, the earliest due time of a run that has never started.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -64,7 +66,7 @@ class Backlog:
 
     def steps(self) -> Iterator[None]:
         state, taken = self._replica.state, Counter[Scope]()
-        # Runs that are granted during the scan are still counted once.
+        # One list has both waiting and leased runs, so a run granted during the scan counts once.
         names = state.unfinished()
         while names:
             for run in filter(None, map(state.runs.get, names[-RUNS_PER_STEP:])):
@@ -100,7 +102,7 @@ class Backlog:
 
 
 def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> bool:
-    """Whether a run's job and concurrency key admit it beside the runs counted so far."""
+    """Counts a run in `taken` if its job and concurrency key have room; returns whether they do."""
     may_overlap = run.template.overlap is Overlap.ALLOW or run.origin.child is not None
     most = own.max_held if may_overlap else 1
     rooms = {own.scope: most - own.held} if most else {}
@@ -149,7 +151,7 @@ class Upcoming(OccurrenceCounter):
 
 
 class Demand:
-    """Applies the current limits and pauses of queues and namespaces to two scans."""
+    """Combines the backlog and the forecast with the limits and pauses of queues and namespaces."""
 
     def __init__(self, replica: Replica, backlog: Backlog, upcoming: Upcoming) -> None:
         self._state, self._now_ms = replica.state, replica.clock.now_ms()
@@ -164,7 +166,7 @@ class Demand:
     def fill(
         self, demand: QueueDemand, lookahead_ms: int, includes: Callable[[str], bool]
     ) -> Iterator[None]:
-        """Sets the counts of a named queue, step by step, from the namespaces that are included."""
+        """Fills in a queue's counts from the namespaces that `includes` accepts, step by step."""
         queue, backlog = demand.name, self._backlog
         running, ready = backlog.running.get(queue, Counter()), backlog.ready.get(queue, {})
         sources = [each[queue] for each in (backlog.delayed, self._upcoming.due) if queue in each]

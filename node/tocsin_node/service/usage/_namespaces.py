@@ -21,7 +21,7 @@ from tocsin_node.service.usage._demand import Backlog
 LATE_MS = 60_000
 NEAR = 0.8  # this share of a quota or limit counts as near it
 RANK_COST_US = 50  # estimated CPU time to rank one namespace
-_LEVEL = 1 << 48  # separates the statuses in a rank
+_LEVEL = 1 << 48  # a status's weight in a rank, so that it outweighs lateness and fullness
 
 OK, NEAR_LIMIT = pb.USAGE_STATUS_OK, pb.USAGE_STATUS_NEAR_LIMIT
 LATE, AT_LIMIT = pb.USAGE_STATUS_LATE, pb.USAGE_STATUS_AT_LIMIT
@@ -30,7 +30,7 @@ Rank = tuple[int, str]  # sorts the most urgent namespace first
 
 
 class Meter(NamedTuple):
-    """One resource in the whole cluster. A limit of 0 means none."""
+    """The use and limit of one resource across all namespaces. A limit of 0 means none."""
 
     resource: Resource
     held: Mapping[str, int] | None = None  # None if another process counts it
@@ -48,7 +48,7 @@ def _meter(replica: Replica, resource: Resource) -> Meter:
 
 
 class Reading(NamedTuple):
-    """One resource in one namespace."""
+    """One namespace's use of one resource, with its quota and status."""
 
     meter: Meter
     used: int
@@ -140,7 +140,7 @@ class Usage:
         return message
 
     def _add_lateness(self, message: pb.NamespaceUsage) -> Iterator[str]:
-        """Sets the fields about lateness, and yields its problems."""
+        """Sets the message's lateness fields, and yields a text for each lateness problem."""
         if (wait_ms := self.longest_wait_ms(message.name)) is not None:
             message.longest_wait.FromMilliseconds(wait_ms)
             if wait_ms > LATE_MS:

@@ -36,7 +36,7 @@ class Shared(Generic[_S]):
         self._task: asyncio.Task[_S] | None = None
 
     async def get(self) -> _S:
-        """A finished scan. One that is at most twice as old as intended is used without waiting."""
+        """Returns a finished scan. It waits for a new one once the last is twice `_rest_ms` old."""
         last, age_ms, rest_ms = self.last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
         if last is not None and age_ms < rest_ms:
             return last

@@ -46,7 +46,7 @@ class UsageMetrics:
         return [runs, upcoming, peak]
 
     async def of_namespaces(self) -> list[Metric]:
-        """The series of each namespace, without zeros, which would be most of them."""
+        """Returns the series of each namespace. Zero values, which are most, are left out."""
         used = _gauge("namespace_usage", "Use of a shared limit.", "namespace", "resource")
         quotas = _gauge("namespace_quota", "Quota of a shared limit.", "namespace", "resource")
         limits = _gauge("shared_limit", "A limit that all namespaces share.", "resource")

@@ -76,7 +76,7 @@ class UsageService(ServiceBase):
         context: CallContext,
         holds: Callable[[str], bool] | None = None,
     ) -> tuple[pb.ListUsageResponse, list[int], str]:
-        """The response, the rank of each row, and the id of the order if it is kept.
+        """Returns a page, each row's rank and, if `holds` is given, the cached sort order's id.
 
         Args:
             holds: for one shard's part of a list, whether a namespace is on this shard.
@@ -132,7 +132,7 @@ class UsageService(ServiceBase):
         return Ranking(usage, usage.names())
 
     def _keep(self, order: list[Rank]) -> str:
-        """Keeps an order, so that a namespace whose rank changes between pages is listed once."""
+        """Caches a sort order and returns its id, so that later pages ignore changes of rank."""
         order_id = next((key for key, kept in self._orders.items() if kept is order), None)
         order_id = order_id or f"{hash(tuple(order)):x}"
         self._orders.pop(order_id, None)
@@ -182,7 +182,7 @@ class UsageService(ServiceBase):
 
 
 def _counted_for(caller: Caller, queue: str) -> Callable[[str], bool]:
-    """Which namespaces count. A worker receives the runs of all of them."""
+    """Returns a test for the namespaces whose runs are counted: all, for the queue's workers."""
     if caller.sees_totals or caller.has(Role.WORKER, queue):
         return lambda namespace: True
     return caller.sees

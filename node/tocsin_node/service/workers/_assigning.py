@@ -15,7 +15,7 @@ from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 
-# Columns of times hold indexes into these lists of distinct values.
+# Each column of times holds indexes into a list of distinct values; this maps it to that list.
 _TIMES = {
     "attempt_timeout_indexes": "distinct_attempt_timeout",
     "due_time_indexes": "distinct_due_time",
@@ -36,8 +36,10 @@ def put_assignments(
     """Fills a frame with leased runs, and returns the bytes of their payloads and checkpoints.
 
     Args:
-        in_groups: the worker reads groups; otherwise each run is an item.
-        in_columns: it also reads a group's optional columns, so different jobs can share a group.
+        in_groups: the worker reads groups, which send the fields that runs share only once.
+            Otherwise each run is a complete item.
+        in_columns: the worker also reads a group's optional columns (lists with a value per run),
+            so different jobs can share a group.
         replica: provides the dashboard URL that notifications link to.
     """
     frame.seq = seq
@@ -78,7 +80,7 @@ def put_assignments(
 
 
 def _dashboard_url(replica: Replica) -> str:
-    """Prefers this node's dashboard, because this node is up."""
+    """Returns a dashboard URL, preferably this node's, because this node is known to be up."""
     urls = replica.config.web_urls()
     return urls.get(replica.engine.node_id) or next(iter(urls.values()), "")
 

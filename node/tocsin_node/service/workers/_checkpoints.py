@@ -1,4 +1,4 @@
-"""Writes the checkpoints of one worker session to the Raft log.
+"""Writes the checkpoints (saved progress of attempts) of one worker session to the Raft log.
 
 frames --> newest checkpoint per lease --> one write at a time --> acknowledged once applied
 
@@ -35,7 +35,7 @@ _Key = tuple[str, int]  # run and fencing token
 
 
 class _Pending(NamedTuple):
-    seq: int  # of the frame that carried it
+    seq: int  # the sequence number of the frame that carried it
     lease: worker_pb2.Lease
     data: bytes
 
@@ -162,7 +162,8 @@ def outcome_of(result: Result) -> tuple[worker_pb2.CompletionOutcome.ValueType, 
         if result.repeated:
             return worker_pb2.COMPLETION_OUTCOME_ALREADY_APPLIED, 0
         return worker_pb2.COMPLETION_OUTCOME_APPLIED, 0
-    # Leases never move, so a report about a namespace that is leaving or has left is outdated.
+    # A namespace changes shard without its leases, so a report about one that is moving or has
+    # moved is outdated.
     if result.reason in (Reason.RUN_NOT_FOUND, Reason.WRONG_SHARD, Reason.NAMESPACE_MOVING):
         return worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND, 0
     assert result.reason is Reason.FENCED, f"a report was refused: {result.message}"

@@ -81,7 +81,7 @@ class Heartbeats:
             batch, self._waiting = self._waiting, []
             try:
                 await self._leases.confirm()
-                # Use the slice that all sessions share for reading, so that answers keep up.
+                # Use as long a time slice as reading from sessions gets, so that answers keep up.
                 time_slice = TimeSlice(self._replica.clock, SHARED_SLICE_MS)
                 for heard in batch:
                     await time_slice.pause_if_expired()

@@ -25,13 +25,13 @@ log = logging.getLogger(__name__)
 
 
 async def join(replica: Replica, session: Session, principal: str) -> str:
-    """Lets a new session take its host's runs. Before schema 6 it takes only other runs.
+    """Adds a new session's host to the roster, so that it gets `each_host` runs. Needs schema 6.
 
     Returns:
-        Why the roster has no room for the host, or "". Such a session takes only other runs.
+        Why the roster has no room for the host, or "". A refused session gets no `each_host` runs.
 
     Raises:
-        RequestError: the name belongs to another principal.
+        RequestError: the host name belongs to another principal.
     """
     state = replica.state
     if state.schema < JoinHost.schema:

@@ -23,7 +23,8 @@ SMALL_RUNS = 32  # a larger group is proposed by itself
 
 log = logging.getLogger(__name__)
 
-# Receives the results of its own reports, or None if it has to propose them itself. Must not raise.
+# Receives the results of one session's reports, or None if the session must propose them itself.
+# Must not raise.
 Callback = Callable[[list[Result] | None], None]
 
 

@@ -74,7 +74,11 @@ def commands_of(
     """
 
     def is_grouped(item: worker_pb2.Completions.Item) -> bool:
-        """A group cannot hold details, but `_successes` must see every oversized result."""
+        """Whether a report is a success that `_successes` converts.
+
+        One with details is not, because a group cannot hold them. An oversized result always is,
+        because `_successes` turns it into a failure.
+        """
         return item.HasField("result") and (
             not item.HasField("details") or len(item.result) > result_bytes_max
         )
@@ -160,7 +164,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Compl
     kind = item.WhichOneof("outcome")
     details = item.details.SerializeToString()
     if len(details) > DETAILS_BYTES_MAX:
-        details = b""  # the outcome still counts
+        details = b""  # Drop oversized details, but keep the outcome.
     if kind == "result":
         return Complete(run, token, AttemptOutcome.SUCCEEDED, item.result, details=details)
     if kind == "error":

@@ -14,7 +14,7 @@ from tocsin_node.runtime.tasks import keep_running
 PULSE_S = 0.5  # between two checks for a silent worker
 KEEPALIVE_MS = 900  # idle time before a keepalive; heartbeat answers normally come sooner
 HOLD_CHECK_S = 0.02
-HOLD_MS_MAX = 700  # longest hold since the last write; workers fail over after a second
+HOLD_MS_MAX = 700  # longest delay of frames since the last write; workers fail over at 1 s
 
 
 class Timed(Protocol):
@@ -28,7 +28,7 @@ class Timed(Protocol):
 
 
 class SessionTimers:
-    """Runs three tasks while there are any streams, however many there are."""
+    """Runs the timers of all streams in three shared tasks, which stop when no stream is left."""
 
     def __init__(self, clock: ElapsedClock) -> None:
         self._clock = clock
@@ -65,7 +65,7 @@ class SessionTimers:
         self._held.pop(stream, None)
 
     def hold(self, stream: Timed) -> None:
-        """Lets a stream's frames wait to share a write with the assignments that it expects."""
+        """Delays a stream's frames, so that they can share a write with expected assignments."""
         self._held[stream] = None
         self._any_held.set()
 

@@ -60,14 +60,15 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-QUIET_PULSES_MAX = 4  # a worker that is silent for this many pulses gets no runs
+QUIET_PULSES_MAX = 4  # a worker found silent in this many checks (pulses) gets no runs
 SILENT_PULSES_MAX = 10  # after this many silent pulses, its session is closed
 SHARED_BYTES_MAX = 256 * 1024  # no more frames are added to a combined frame of this size
 FRAMES_MAX = 1_000  # most unsent frames; above this, the session is closed
 UNBLOCK_AFTER_S = 1.0  # time to send the last frames before the call is cancelled
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
-REPORTS_ADVISED = 500  # reports per frame, advised to workers; a frame is one log operation
+# The number of reports per frame that workers are advised to send. A frame is one log operation.
+REPORTS_ADVISED = 500
 BATCHES_IN_FLIGHT_MAX = 64  # most Completions frames of one worker that are not yet applied
 
 log = logging.getLogger(__name__)
@@ -239,8 +240,9 @@ class SessionStream:
     def pulse(self) -> None:
         """Detects a silent worker.
 
-        Silence is counted in pulses instead of elapsed time, so a freeze of this node counts as one
-        pulse before the waiting frames are read. Pulses do not count while reading is suspended.
+        Silence is counted in calls of this method (pulses) instead of elapsed time, so a freeze of
+        this node counts as one pulse before the waiting frames are read. Pulses do not count while
+        reading is suspended.
         """
         if self._ended or self._session is None or not self._reads:
             return
@@ -254,7 +256,7 @@ class SessionStream:
             self._session.quiet = True
 
     def _follow_shards(self, session: Session, *, send: bool = True) -> None:
-        """Sends the list of shards. The first list also starts the reports of backlog."""
+        """Sends the list of shards. The first time, it also starts sending Backlog frames."""
         is_first, self._shards = not self._shards, dict(self._service.replica.state.sharding.shards)
         if session.reads_shards and self._shards:
             if send:
@@ -332,7 +334,8 @@ class SessionStream:
                 if self._ended:
                     return
                 if undelivered:
-                    # Only now is the Hello known to be current, not from an abandoned connection.
+                    # A second frame proves that the Hello did not come from an abandoned
+                    # connection, so the leases that it did not list can be released.
                     self._service.leases.end_soon(undelivered)
                     undelivered = []
                 await self._take(frame)
@@ -385,7 +388,7 @@ class SessionStream:
         return self._undelivered(hello)
 
     def _undelivered(self, hello: worker_pb2.Hello) -> list[Release]:
-        """Releases for the leases of this worker process that it cannot have started.
+        """Returns a Release for each lease that was granted to this worker but never reached it.
 
         Such an assignment was lost in transit, often with the leader that sent it. Waiting for it
         to expire would cost time, and an attempt that was never made.
@@ -546,7 +549,8 @@ class SessionStream:
                     )
                     await asyncio.sleep(RETRY_S)
         except BaseException:
-            # Sealed leases cannot be renewed, so release them even though the session is ending.
+            # `seal` has stopped these leases from being renewed, so release them even though the
+            # session is ending.
             if releases and self._service.dispatcher.started:
                 leases.end_soon(releases)
             raise
