@@ -172,7 +172,8 @@ class Application:
 
         if self.app is None:
             raise SyncError(['name the application that owns these jobs: Worker(app="shop")'])
-        # Python removes a module whose import raised, even if the program caught the error.
+        # A module that declared jobs but is not in `sys.modules` failed to import: Python removes
+        # it even if the program caught the error.
         failed = sorted(self._modules - sys.modules.keys())
         errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
         if errors:
@@ -233,7 +234,7 @@ class Application:
                 )
 
     def _expected_zone(self) -> str | None:
-        """The zone that the application's authors probably mean when they name none."""
+        """Returns the application's time zone, to warn about cron schedules that default to UTC."""
         return self._tz
 
     def _zone_warnings(self) -> Iterator[str]:

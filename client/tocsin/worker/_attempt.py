@@ -40,7 +40,7 @@ from tocsin.worker._text import loggable, text_of, traceback_of
 log = logging.getLogger("tocsin.worker")
 
 RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
-# The most by which SIGTERM precedes the lease deadline, as a fraction of the lease.
+# An attempt's process gets SIGTERM at most this fraction of the lease before the lease expires.
 STOP_LEAD_SHARE = 1 / 6
 TIMEOUT_MAX = 31 * 86_400.0  # seconds; keeps `Context.deadline` a valid datetime
 ERROR_KIND_MAX = 128  # characters
@@ -288,7 +288,7 @@ class Attempt(Control):
         return super().field(name)
 
     def context(self) -> Context:
-        """Builds a context. Storing it here would create a reference cycle for every run."""
+        """Builds a new context. It is not cached, as that would create a reference cycle."""
         return lazy_context(self, self.name, self._assignment.known)
 
     # Plain handlers: the `BlockingCall` interface
@@ -345,7 +345,7 @@ class Attempt(Control):
         return encoded_result(value, raw=handler.raw)
 
     def _between_hooks(self, hooks: Hooks, handler: Handler) -> tuple[bytes, bool]:
-        """Returns the result, and whether a hook failed to clean up after it."""
+        """Runs the handler and hooks; returns the result and whether an `after` hook raised."""
         unclean: list[bool] = []
 
         def run(handler: Handler, context: Context) -> bytes:
@@ -402,7 +402,7 @@ class Attempt(Control):
         async def call() -> Any:
             value = await self._call(handler, context)()
             if self._services.hooks is not None:
-                encoded_result(value, raw=handler.raw)  # so that hooks see an invalid result fail
+                encoded_result(value, raw=handler.raw)  # raises here, so hooks see a bad result
             return value
 
         with spans.attempt_span(context) if self._services.traced else contextlib.nullcontext():

@@ -20,7 +20,7 @@ HOME = 0  # the shard that every cluster has
 FIRST_FRAME_WITHIN = 3.0  # seconds allowed from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 TICK = 0.25  # seconds between checks; the most by which a deadline is noticed late
-URGENT_PAUSE_MAX = 0.2  # seconds between dials, while a new leader could still confirm a lease
+URGENT_PAUSE_MAX = 0.2  # longest pause between dials while a new leader could still confirm a lease
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code, and retries all others forever. One
@@ -69,9 +69,10 @@ class Connection:
             log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
 
     def pin(self, pool: Pool) -> None:
-        """Uses a shard's own pool from the next stream on, and ends a stream that is relayed.
+        """Dials the shard's own addresses from the next stream on. A relayed stream then ends.
 
-        The relay may be another shard's process, on which this session must not depend.
+        A relayed stream reaches the leader through another process. That may belong to another
+        shard, on which this session must not depend.
         """
         self._next_pool, pool.logs_leader = pool, False
 

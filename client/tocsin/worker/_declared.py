@@ -1,4 +1,4 @@
-"""What `Worker.job` makes of a function: a handler, a job definition, and ways to trigger it."""
+"""Turns a function declared with `Worker.job` into a handler, and adds methods to trigger it."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ class Triggering:
         for attribute in ("name", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute, call in _CELERY_METHODS.items():
-            if not hasattr(original, attribute):  # It may be another library's task as well.
+            if not hasattr(original, attribute):  # Keep the methods of a real Celery task.
                 setattr(made, attribute, functools.partial(_refuse, made.__name__, attribute, call))
         vars(made).update(
             {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_triggering": self}
@@ -132,7 +132,7 @@ class Triggering:
     def _input(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], *, needs_params: bool = True
     ) -> tuple[bytes | None, dict[str, Any]]:
-        """Splits a call into a payload, if it changes the job's, and values of parameters."""
+        """Splits arguments into a payload (None to keep the job's) and the values of `params`."""
         try:
             self._refuse_options(kwargs)
             given = self.parameters.named(args, kwargs)
@@ -240,7 +240,7 @@ def _suggesting_sync() -> Iterator[None]:
 
 
 def is_declared(function: object) -> bool:
-    """Whether `Worker.job` returned this very function. Other decorators copy its attributes."""
+    """Whether `Worker.job` returned this function, and not a wrapper that copied its attributes."""
     return function is not None and getattr(function, "_tocsin_declared", None) is function
 
 
@@ -254,7 +254,7 @@ def as_handler(function: _Function) -> _Function:
 
 
 def job_arguments(function: _Function, given: Mapping[str, Any]) -> dict[str, Any]:
-    """The `args` of a declared function's job, extended as a trigger with these arguments would."""
+    """Returns the job's `args` merged with the given arguments, as a trigger would merge them."""
     own = cast("Triggering", vars(function)["_tocsin_triggering"])
     params = {each.name for each in own.job_params}
     forms = own.parameters.forms({key: given[key] for key in given if key not in params})

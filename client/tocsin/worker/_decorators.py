@@ -37,7 +37,7 @@ class Definition:
         _definitions.add(self)
 
     def wrapper(self) -> object | None:
-        """The object that has the function's name, if it is one that runs do not call."""
+        """Returns the wrapper that a decorator above ours bound to the function's name, if any."""
         scope = self._scope.f_locals if isinstance(self._scope, FrameType) else self._scope
         bound = scope.get(self._name)
         inner = bound.__func__ if isinstance(bound, staticmethod) else bound
@@ -61,7 +61,7 @@ class Definition:
 
     def _locate(self) -> None:
         frame: FrameType | None = sys._getframe()
-        is_direct = True  # no function of the application applies the decorator
+        is_direct = True  # False if the application calls our decorator from its own helper
         while frame is not None:
             if not frame.f_globals.get("__name__", "").startswith("tocsin."):
                 if code := _being_decorated(frame):
@@ -70,7 +70,7 @@ class Definition:
                     if not frame.f_code.co_flags & inspect.CO_OPTIMIZED:
                         self._scope = frame.f_locals  # of a module or class
                     elif not is_direct or frame.f_lineno != code.co_firstlineno:
-                        self._scope = frame  # keeps its variables alive, so only when necessary
+                        self._scope = frame  # Only if needed, as this keeps the locals alive.
                     return
                 if frame.f_code.co_name == "<module>":
                     break

@@ -98,7 +98,7 @@ class Runner:
         self._flush = flush
         self._calls: deque[Call] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._turn: object | None = None  # identifies the task that takes the next call
+        self._turn: object | None = None  # a token held by the one task that may take the next call
 
     def add(self, calls: Iterable[Call]) -> None:
         self._calls.extend(calls)

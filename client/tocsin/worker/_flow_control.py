@@ -2,8 +2,8 @@
 
 Slots limit concurrency, but not how fast attempts can start. A worker releases assignments that it
 cannot start within a second, and dispatching them again only adds load. A window therefore bounds
-the backlog. It halves when an attempt starts late, and grows while it is the limiting factor. This
-module reads no clock.
+the backlog. The window halves when an attempt starts late, and grows while it is the limiting
+factor. This module reads no clock.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ WINDOW_FIRST = 1_000  # initial size; it does not limit a worker with fewer slot
 WINDOW_MIN = 16
 LATE = 0.3  # seconds from assignment to handler call, above which the window shrinks
 EARLY = 0.1
-CUT_EVERY = 0.5  # seconds between cuts, so that one backlog does not cause several
+CUT_EVERY = 0.5  # seconds between two halvings, so that one backlog does not cause several
 PORTIONS = 2  # parts of the window, so that one executes while the next is being granted
 
 
@@ -39,7 +39,7 @@ class StartWindow:
         return min(free_slots, left)
 
     def portion(self) -> int:
-        """The smallest credit to offer a shard. It is 1 unless the window is the limit."""
+        """Returns the fewest runs to offer a shard at once: 1, unless the window is the limit."""
         return max(1, self.window // PORTIONS) if self.is_limiting else 1
 
     def begun(self, waits: Sequence[float], now: float) -> None:

@@ -14,7 +14,7 @@ from tocsin.worker._reports import put_lease
 
 HEARTBEAT_EVERY = 0.8  # maximum seconds; each side sends something at least every second
 NAME_AFTER = 0.25  # seconds before a new lease gets a heartbeat, in case no Confirmed frame comes
-# Fraction of a lease after which it is renewed even if its handler is idle.
+# A lease whose handler has not started, or has ended, is renewed only after this fraction of it.
 IDLE_NAMED_AFTER = 1 / 15
 
 
@@ -58,7 +58,7 @@ class Heartbeats:
     def next_frame(
         self, running: Mapping[Key, Progressing], now: float
     ) -> worker_pb2.Heartbeat | None:
-        """A regular heartbeat lists the held leases. An early one lists only unconfirmed leases."""
+        """Builds a heartbeat: a regular one renews leases, an early one only confirms new ones."""
         self._any_time = now
         named = list(filter(_awaits_confirmation, self._new))
         self._new.clear()
@@ -83,6 +83,6 @@ def _awaits_confirmation(lease: Lease) -> bool:
 
 
 def _needs_renewal(lease: Lease, now: float) -> bool:
-    """False for a recent lease whose handler is not running, as most of those end soon."""
+    """Whether to renew a lease. A recent one with no running handler usually ends without it."""
     is_idle = lease.finished or (lease.confirmed and lease.begun is None)
     return not is_idle or now - lease.received >= lease.duration * IDLE_NAMED_AFTER

@@ -33,7 +33,7 @@ def current_control() -> Control | None:
 
 @functools.cache
 def install() -> None:
-    """Wraps the two functions, once in a process."""
+    """Wraps `Thread.start` and `ThreadPoolExecutor.submit`, once per process."""
     start = threading.Thread.start
     submit: Callable[..., Any] = concurrent.futures.ThreadPoolExecutor.submit
     # An InterpreterPoolExecutor pickles its calls and runs them without this module's state.

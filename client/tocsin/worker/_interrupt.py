@@ -42,8 +42,9 @@ class Interrupt:
         with self._lock:
             was_raised, self._open = not self._open, False
         if was_raised:
-            # Clearing it with NULL instead leaves a flag set in Python 3.11, and any function that
-            # is then called under a debugger or a coverage tracer hangs.
+            # Replace the pending exception with `_Withdrawn`, and wait to catch that. Clearing it
+            # with NULL leaves a flag set in Python 3.11, and any function that is then called under
+            # a debugger or a coverage tracer hangs.
             with contextlib.suppress(_Withdrawn):
                 _raise_in(self._thread, _Withdrawn)
                 while True:

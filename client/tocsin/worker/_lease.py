@@ -186,10 +186,10 @@ class LeaseTable:
         self._proven = max(self._proven, sent)
 
     def confirm(self, leases: Iterable[Lease], now: float) -> bool:
-        """The leader confirmed leases without proving that it still leads.
+        """Confirms leases from a Confirmed frame, which does not prove that its sender still leads.
 
-        A successor would be elected after the last proof and give each lease its full duration, so
-        they count from that proof.
+        Their deadlines count from the last proof of leadership (see `proven`). That is safe because
+        any new leader was elected after it, and gives each lease its full duration.
 
         Returns:
             False if the proof is too old for some of them, which then need a heartbeat.

@@ -32,13 +32,14 @@ CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _FORMATTER = logging.Formatter(LOG_FORMAT)
 _STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
 _OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
-# No configuration names this logger, so it is disabled only by `disable_existing_loggers`.
+# Detects `disable_existing_loggers`: no configuration names this logger, so nothing else disables
+# it.
 _canary = logging.getLogger("tocsin.canary")
 _canary.disabled = any(logger.disabled for logger in _OWN_LOGGERS)
 
 
 class _Level(int):
-    """A level that can be recognised by its identity."""
+    """A log level that `is` tells apart from the same number set by the application."""
 
 
 # As the root's level, it enables INFO records for run logs, but not for the application's handlers.
@@ -184,7 +185,7 @@ def _chain(logger: logging.Logger) -> list[logging.Logger]:
 
 
 def _is_unhandled(logger: logging.Logger) -> bool:
-    """Whether its records reach an unconfigured root, and pass only null handlers on the way."""
+    """Whether a logger's records reach a root without handlers, passing only null handlers."""
     if logging.root.handlers:
         return False
     while True:
@@ -245,7 +246,7 @@ def _masked_object(value: Any) -> Any:
 
 
 def _masked(value: Any, depth: int = 4) -> Any:
-    """The same object, unless it is text with a secret or a plain container."""
+    """Masks secrets in text and in plain containers. Text without one is returned as is."""
     if isinstance(value, str):
         text = encodable(value)
         masked = revealed.mask(text)

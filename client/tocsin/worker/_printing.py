@@ -71,7 +71,7 @@ def emit(control: Control, write: Write, text: str, maskers: Maskers | None) -> 
 
 
 def finish(control: Control, maskers: Maskers) -> None:
-    """Emits the text that was held back, at the end of an attempt."""
+    """Emits the text that was held back as a possible secret, at the end of an attempt."""
     for (write, _), masker in maskers.copy().items():
         if tail := masker.flush():
             with contextlib.suppress(Exception):  # the stream may be closed

@@ -3,8 +3,9 @@
     worker ── stop requests ──▶ child: the main thread runs the handler
            ◀── progress, checkpoints, secrets to mask, log records, outcome ──
 
-The supervisor starts a new interpreter for each attempt, which imports the handler's module as
-multiprocessing's "spawn" does. The supervisor also enforces the grace period and the lease.
+The supervisor (see `supervise`) starts a new interpreter for each attempt, which imports the
+handler's module as multiprocessing's "spawn" does. The supervisor also enforces the grace period
+and the lease.
 """
 
 from __future__ import annotations
@@ -125,7 +126,7 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
 def _run_child(
     work: Work, control: Control, grace: float, output: Output
 ) -> tuple[Ended, dict[str, Any]]:
-    """Returns how the child ended, and its final message by kind."""
+    """Runs the child. Returns how it ended, and its final message as {kind: values}."""
     preparation = multiprocessing.spawn.get_preparation_data(f"tocsin-{work.context.run}")
     preparation["authkey"] = bytes(preparation["authkey"])
     # A `Control` cannot cross processes; the child creates its own.
@@ -310,7 +311,7 @@ class _ChildControl(Control):
         with contextlib.suppress(EOFError, OSError):
             while True:
                 self._take(self._pipe.recv())
-        os._exit(1)  # in case the monitor was killed together with the worker
+        os._exit(1)  # The worker is gone, and the process that would kill this one may be too.
 
     def _take(self, message: tuple[Any, ...]) -> None:
         if message[0] == "stop":

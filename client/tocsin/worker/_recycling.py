@@ -41,7 +41,7 @@ class Lifetime:
     def ended(self) -> str | None:
         """Checks memory after attempts have ended. Returns the reason to drain, if there is one.
 
-        An idle worker is not checked, so that a limit that is too low cannot stop all work.
+        Memory is not checked before that, so even a limit that is too low lets some work finish.
         """
         if self._max_bytes is None or (used := resident_bytes()) <= self._max_bytes:
             return None

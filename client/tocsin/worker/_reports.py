@@ -28,7 +28,8 @@ class Reports:
         unacknowledged: the session's reports. A new stream resends those that are still in it.
 
     Attributes:
-        uses_groups: whether the leader reads successes by column, and credit in the same frame.
+        uses_groups: whether the leader accepts successes as parallel lists, and the worker's free
+            slots (credit) in the same frame.
     """
 
     def __init__(self, unacknowledged: Mapping[Key, Ended]) -> None:

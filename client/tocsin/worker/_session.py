@@ -47,7 +47,7 @@ ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgeme
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
 HELD_MAX = 10_000  # maximum leases in a Hello, including those with unacknowledged reports
 GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
-CROSSED_WITHIN = 0.25  # seconds that a run waits for a slot that has gone to another shard
+CROSSED_WITHIN = 0.25  # seconds until a run is released if another shard's run took its slot
 FEATURES = ("params", "fan-out")  # optional assignment features that this worker supports
 
 
@@ -120,7 +120,7 @@ class Session:
         self._drain_reason: str | None = None
         self._drain_time: float | None = None  # when attempts that are still running get stopped
         self._abort_time: float | None = None
-        self._drained_since: float | None = None  # since when the drain only waits for acks
+        self._drained_since: float | None = None  # when only acknowledgements were left to wait for
         self._wake = asyncio.Event()
         self._awake = clock()  # when the loop last ran, to detect stalls
         self._awake_monotonic = time.monotonic()
@@ -365,7 +365,8 @@ class Session:
         acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
         count it as an attempt.
         """
-        known = self.table.keys() | self._lost | self._void  # listed below, or known to have ended
+        # held (listed below), or known to have ended
+        known = self.table.keys() | self._lost | self._void
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)
             for run, token in {**self._running, **self._unacknowledged}
@@ -486,7 +487,7 @@ class Session:
     def _hold(
         self, assignment: Assignment, runs: Sequence[str], payloads: Sequence[bytes], now: float
     ) -> None:
-        """Takes newly assigned runs, skipping repeats and runs that a column has no value for."""
+        """Records newly assigned runs. Skips known ones, and any missing from a per-run list."""
         token, timeouts = assignment.token, assignment.timeouts
         count = min(len(runs), len(payloads), len(timeouts), len(assignment.handlers))
         indexes = {(runs[index], token): index for index in range(count)}
@@ -653,7 +654,8 @@ class Session:
             return float("inf")
         if self._credit is not None:
             if credit[1] != self._credit[1]:
-                return float("-inf")  # it acknowledges assignments, which cannot start until then
+                # New assignments cannot start until this credit acknowledges them.
+                return float("-inf")
             if credit[0] < self._credit[0] and self._worker.sharing is not None:
                 return float("-inf")  # another shard has been given these slots
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
@@ -678,8 +680,8 @@ class Session:
     def count_unbegun(self) -> int:
         """Counts the started attempts whose handlers have not been called yet.
 
-        It stops checking at the first such attempt, and passes the waiting times of earlier ones to
-        the flow-control window.
+        Attempts are checked in order, and all from the first uncalled one on are counted. The
+        waiting times of the earlier ones are passed to the flow-control window.
         """
         unbegun = self._unbegun
         waits: list[float] = []
@@ -785,7 +787,7 @@ class Session:
         self.wake_up()
 
     def _release_crossed(self, now: float) -> None:
-        """Releases confirmed runs that have no slot, because their credit was withdrawn."""
+        """Releases confirmed runs that found no slot, because it had gone to another shard."""
         waiting = self._waiting
         while waiting and now - waiting[0][0].received > CROSSED_WITHIN:
             lease = waiting.popleft()[0]

@@ -93,7 +93,7 @@ class ShardSessions:
             session.drain(reason, until)
 
     def abort(self) -> None:
-        """As `drain`, and stops the running attempts."""
+        """Drains the worker, and stops the running attempts."""
         self.drain("aborted")
         for session in self._all():
             session.abort()
@@ -159,7 +159,7 @@ class ShardSessions:
         return sum(session.running_count for session in self._sessions.values())
 
     def is_drained(self) -> bool:
-        """Whether all are drained. They end together, so any shard can still shorten the drain."""
+        """Whether all sessions are drained. They end together, so any shard can shorten a drain."""
         drained = [session.is_drained() for session in self._sessions.values()]
         return all(drained)
 
@@ -174,7 +174,7 @@ class ShardSessions:
                 session.supersede(keys)
 
     def balance(self) -> None:
-        """Divides the free slots again."""
+        """Divides the free slots among the shards again."""
         if self.sharing is None or self._is_over:
             return
         now, sessions = self._clock(), self._sessions.values()
@@ -201,7 +201,7 @@ class ShardSessions:
     # The list of shards
 
     def listed(self, source: int, shards: worker_pb2.Shards) -> None:
-        """Applies a shard's list of shards. Only the home shard's list is sure to be current."""
+        """Applies the shard list that `source` sent. Only shard 0's list is always current."""
         if source == HOME:
             self._known_at_home = set(shards.active)
             self._removed.clear()
@@ -267,7 +267,7 @@ class ShardSessions:
             await self._pool.for_shard(shard).close()
 
     async def _locate(self, shard: int, asked: asyncio.Future[None]) -> None:
-        """Has the pool learn a shard's own addresses. `asked` is done after the first try."""
+        """Retries until the pool knows a shard's addresses. `asked` is done after the first try."""
         while True:
             found = await _active_shards(self._pool)
             if not asked.done():

@@ -1,8 +1,9 @@
-"""Divides a worker's free slots among shards, as credit. Pure: the time is an argument.
+"""Divides a worker's free slots among shards as credit: the number of runs each may assign.
 
-While no shard has a backlog, the credit is spread evenly, so that a new run starts at once. Shards
-with a backlog take turns. A turn gets all slots that become free for a moment, which keeps frames
-as large as they are with one shard.
+While no shard has a backlog (ready runs for this worker), the credit is spread evenly, so that a
+new run starts at once. Shards with a backlog take turns. During its short turn, a shard gets every
+slot that becomes free, which keeps frames as large as they are with one shard. This module reads no
+clock.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class Sharing:
             share.used = share.late = False
 
     def assigned(self, share: Share, count: int, now: float) -> None:
-        """Counts assignments. They can exceed credit that was withdrawn while they were sent."""
+        """Deducts assignments from a share's credit, which may have been withdrawn meanwhile."""
         if share.late and not share.credit:
             share.patience = min(1.5 * share.patience, PATIENCE_MAX)
         elif share.credit and (share.backlog_since is None or now - share.offered < PATIENCE):
@@ -92,7 +93,7 @@ class Sharing:
         share.late = share.silent = True
 
     def balance(self, free: int, now: float, portion: int = 1) -> None:
-        """Moves credit. Afterwards its sum is at most `free`.
+        """Redistributes credit among the shards, so that the total is at most `free`.
 
         Args:
             portion: while any shard has a backlog, spare credit is held until there is this much.

@@ -35,14 +35,14 @@ class Budget:
 
 
 class Spool:
-    """The unsent part of one log. The file holds the head, followed by a ring for the tail."""
+    """The unsent part of one log. Its file holds the log's start, then a ring buffer of its end."""
 
     def __init__(self, budget: Budget) -> None:
         self.size = 0
         self.sent = 0
         self._budget = budget
         self._lock = threading.RLock()  # a finalizer may log in the middle of a write
-        self._buffer = bytearray()  # ends at `size`
+        self._buffer = bytearray()  # the newest bytes, up to log offset `size`
         self._file: IO[bytes] | None = None
         self._file_start = self._file_end = 0  # offsets in the log
 

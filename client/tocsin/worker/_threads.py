@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-IDLE_S = 2.0  # after which a thread without work exits
+IDLE_S = 2.0  # a thread exits after this long without work
 
 
 class BlockingCall(Protocol):
@@ -46,7 +46,7 @@ class ThreadRunner:
         self._flush = flush
         self._lock = threading.Lock()
         self._calls: deque[BlockingCall] = deque()
-        self._idle: dict[threading.Event, None] = {}  # the newest is woken, so surplus ones expire
+        self._idle: dict[threading.Event, None] = {}  # newest is woken first, so spares time out
         self._has_standby = False  # a thread was woken or started, and has not taken a call yet
 
     def add(self, calls: Iterable[BlockingCall]) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 def snapshot() -> Callable[[], contextvars.Context]:
     """Returns a function that makes copies of the caller's context variables as they are now.
 
-    Code changes the `decimal` context and Sentry's scopes in place, so each copy gets its own. A
+    The `decimal` context and Sentry's scopes are changed in place, so each copy gets its own. A
     default `decimal` context is left out, because `decimal` creates it on demand.
     """
     base = contextvars.Context()
