@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -118,3 +119,15 @@ def test_the_status_as_json(tocsin: Tocsin, asked: list[dict[str, Any]]) -> None
 @pytest.mark.parametrize("options", [(), ("--status", "--cancel")])
 def test_one_thing_at_a_time(tocsin: Tocsin, options: tuple[str, ...]) -> None:
     assert tocsin("job", "backfill", "hello", *options).exit_code == 2
+
+
+def test_it_names_the_failed_and_cancelled_times_that_it_leaves_alone(
+    tocsin, client, asked, monkeypatch
+):
+    audit = SimpleNamespace(failed_count=1, cancelled_count=2)
+    monkeypatch.setattr(client, "audit_jobs", lambda *_: [audit])
+    command = "job", "backfill", "hello", "--from", "2026-11-29T00:00:00Z"
+    result = tocsin(*command)
+    assert result.exit_code == 0
+    assert "leaves out 3 occurrences that failed or were cancelled" in result.stderr
+    assert "leaves out" not in tocsin(*command, "--again").stderr

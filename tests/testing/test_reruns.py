@@ -158,3 +158,23 @@ async def test_a_wait_reason_names_only_needed_jobs_of_another_namespace(p):
     (own,), (other,) = await p.cluster.runs("blue/load"), await p.cluster.runs("red/load")
     assert own.state_reason.endswith("run retry blue/hidden/20270301T010000Z --downstream")
     assert other.state_reason.endswith("run retry blue/feed/20270301T010000Z")
+
+
+async def test_a_renamed_parameter_does_not_replace_a_given_value_with_its_default(purge):
+    await purge.start([Param("customer", default="all")], params={"customer": "acme"})
+    await purge.define([Param("client", default="all")])
+    assert (await purge.retry()).reason == "PARAMS_CHANGED"
+    await purge.define([])
+    assert (await purge.retry()).ok
+
+
+async def test_a_backfill_leaves_a_skipped_time_that_has_succeeded_since(p):
+    await p.job("a", "0 * * * *", misfire_policy="SKIP")
+    await p.client.pause_job("a")
+    await p.to("01 03:30")
+    await p.client.resume_job("a")
+    await p.client.backfill("a", day(1, 2), day(1, 2), again=True)
+    await p.cluster.advance(5)
+    assert (await p.client.backfill("a", day(1, 1), day(1, 3))).total_count == 2
+    await p.cluster.advance(5)
+    assert p.of("a") == ["01 02:00", "01 01:00", "01 03:00"]

@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from itertools import islice
 
 from tocsin_node.core.command import AdvanceWide, BackfillRuns
-from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range
+from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range, RunState
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import JobHistory, copy_history, times_of
@@ -49,6 +50,7 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
                 or not excluded.excluded(time_ms // SECOND_MS),
             )
         return
+    results = state.retention.results.get(order.job) or Results(order.job)
     for kept in history.ranges:
         if kept.to_ms <= after_ms or not rules.may_run(kept):
             continue
@@ -56,13 +58,13 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
             return
         exclusion = history.exclusion(kept.version) if kept.version in history.specs else None
         for time_ms in _within(history, kept, after_ms, until_ms):
-            yield (
-                time_ms,
-                kept,
-                exclusion is None
-                or history.specs[kept.version].on_excluded is not OnExcluded.SKIP
-                or not exclusion.excluded(time_ms // SECOND_MS),
+            is_excluded = (
+                exclusion is not None
+                and history.specs[kept.version].on_excluded is OnExcluded.SKIP
+                and exclusion.excluded(time_ms // SECOND_MS)
             )
+            is_done = results.get(time_ms) is RunState.SUCCEEDED  # through `--again`
+            yield time_ms, kept, not (is_excluded or is_done)
 
 
 def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | AdvanceWide | None:

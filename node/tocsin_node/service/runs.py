@@ -716,10 +716,10 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it again",
         Reason.RUN_LAPSED: f"run {name} missed its start deadline, and its occurrence is "
         "recorded as "
-        "skipped; trigger its job instead",
+        "skipped; backfill that time instead",
         Reason.RUN_IS_CHILD: f"run {name} is a child; retry {name.partition('@')[0]}, which "
         "repeats only the children that did not succeed",
-        Reason.PARTS_CHANGED: f"run {name} has parts or hosts that its job no longer has; retry "
+        Reason.PARTS_CHANGED: f"run {name} has other parts or hosts than its job has now; retry "
         "it with its own definition, or run the job again",
         Reason.PARAMS_CHANGED: f"run {name} has values that its job's current parameters do not "
         "allow; retry it with its own definition, or trigger the job again",

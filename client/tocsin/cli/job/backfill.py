@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
@@ -109,6 +109,8 @@ def backfill(
                 request_id=request_id,
             )
             _note_end(counted, to_time)
+            if not again:
+                _note_unsuccessful(client, counted)
             if downstream and counted.total_count:
                 _note_downstream(counted)
             if dry_run or not counted.total_count:
@@ -176,6 +178,22 @@ def _note_end(counted: Backfill, to_time: datetime | None) -> None:
     if to_time and to_time == counted.to_time and to_time.timestamp() % DAY_S == 0:
         day = to_time.astimezone(UTC).date()
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
+
+
+def _note_unsuccessful(client: Client, counted: Backfill) -> None:
+    """Warns of the times that a backfill leaves alone although they did not succeed."""
+    if counted.from_time is None:
+        return
+    try:
+        after = counted.from_time - timedelta(milliseconds=1)
+        audits = client.audit_jobs(counted.job, after, counted.to_time)
+    except ApiError:  # The backfill does not depend on it.
+        return
+    if count := sum(each.failed_count + each.cancelled_count for each in audits):
+        _output.note(
+            f"warning: this leaves out {_times(count)} that failed or were cancelled; retry their "
+            f"runs (see tocsin run list {counted.job}), or use --again"
+        )
 
 
 def _note_downstream(counted: Backfill) -> None:

@@ -30,6 +30,10 @@ def fits(run: Run, spec: JobSpec) -> bool:
     values = msgspec.json.decode(run.origin.params or b"{}")
     arguments = {} if spec.handler in BUILT_IN_HANDLERS else _arguments(run)
     declared = {param.name for param in run.template.params}
+    current = {param.name for param in spec.params}
+    removed = [param for param in run.template.params if param.name not in current]
+    if current - declared and any(_was_given(param, values) for param in removed):
+        return False  # it may have been renamed, and a default would replace the given value
     for param in spec.params:
         text = _text(values[param.name]) if param.name in values else param.default
         if text is None or (value := allowed(param, text)) is None:
@@ -42,6 +46,12 @@ def fits(run: Run, spec: JobSpec) -> bool:
 def required(spec: JobSpec) -> str:
     """The name of a parameter that only a trigger can give a value; "" if there is none."""
     return next((param.name for param in spec.params if param.default is None), "")
+
+
+def _was_given(param: Param, values: dict[str, object]) -> bool:
+    """Whether a run has a value for a parameter, other than its default."""
+    default = None if param.default is None else _typed(param.type, param.default)
+    return values.get(param.name, default) != default
 
 
 def allowed(param: Param, text: str) -> str | float | None:
