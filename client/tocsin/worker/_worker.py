@@ -360,7 +360,7 @@ class Worker(Application):
         Cancelling the call stops running attempts immediately.
 
         Args:
-            stop: Environment this event drains the worker.
+            stop: Setting this event drains the worker.
 
         Raises:
             ApiError: The cluster rejected the worker.
