@@ -115,6 +115,8 @@ class History:
             self._restart(run, before)
         elif run.times and shown.covers_to_ms != before.covers_to_ms:
             self._cover(run, before.covers_to_ms)
+        if run.cause == "TRIGGER" and not run.parent and shown.due_time_ms != before.due_time_ms:
+            self._tell("rescheduled", run)
         if before.awaits_needs and not shown.awaits_needs:
             self._tell("released", run)
         if run.state == "LEASED" and str(before.state) != "LEASED":

@@ -8,6 +8,7 @@ import pytest
 from tests.testing.test_later import HOUR, JOB, NOW, serve
 from tocsin import FailedPrecondition, InvalidArgument, Job, NotFound, RunState, Trigger, Worker
 from tocsin.testing import Cluster
+from tocsin_node.leader import start_deadlines
 
 MINUTE = timedelta(minutes=1)
 
@@ -125,3 +126,15 @@ async def test_a_retry_combines_the_triggers_arguments_with_the_jobs_present_one
         assert (retried.state, retried.due_time) == (RunState.PENDING, run.due_time)
         expected = {"order_id": 7, "channel": "mail", "tone": "kind", "lang": "de"}
         assert json.loads(retried.payload) == expected
+
+
+@pytest.mark.parametrize("moves", range(1, 5))
+async def test_a_run_that_is_moved_forward_misses_its_earlier_start_deadline(monkeypatch, moves):
+    monkeypatch.setattr(start_deadlines, "BATCH_MAX", 1)  # the timers are compacted sooner
+    async with Cluster.embedded(now=NOW) as c:
+        await c.client.apply_job(Job(name=JOB, handler="h", start_deadline=MINUTE))
+        run = await c.client.trigger(JOB, delay="9h")
+        for hours in range(moves, 0, -1):
+            await c.client.reschedule_run(run.name, delay=hours * HOUR)
+        await c.advance(HOUR + 2 * MINUTE)
+        assert (await c.client.get_run(run.name)).state is RunState.CANCELLED

@@ -38,6 +38,18 @@ async def trigger_later(sim, job):
     await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 2.5, 6)))
 
 
+@uses("overlap")
+async def reschedule(sim, job):
+    """Mostly moves a delayed run. Other runs must be refused."""
+    if sim.rng.random() < 0.6:
+        names = [(await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 6)))).name]
+    else:
+        names = some_runs(sim, job, *UNFINISHED, "CANCELLED", children=True)
+    for name in names * sim.rng.randint(1, 2):
+        await asyncio.sleep(sim.rng.choice((0, sim.duration())))
+        await sim.user_of(job).reschedule_run(name, delay=sim.rng.choice((0, 0.05, 1, 4)))
+
+
 async def trigger_many(sim, job):
     await sim.users["admin"].trigger_many(
         [job, *sim.rng.choices(sim.jobs, k=sim.rng.randint(1, 5))]
@@ -97,7 +109,7 @@ async def fill_the_limit(sim, job):
 
 
 ACTIONS = (
-    *(trigger, trigger_later, trigger_later, trigger_many, cancel, cancel_all),
+    *(trigger, trigger_later, trigger_later, reschedule, trigger_many, cancel, cancel_all),
     *(retry, retry_all, ignore_needs, cancel_and_retry, correct_and_retry, correct_and_retry),
     fill_the_limit,
 )

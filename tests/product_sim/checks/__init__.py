@@ -10,12 +10,12 @@ from tests.product_sim.checks.executions import Executions
 from tests.product_sim.checks.ledger import Ledger
 from tests.product_sim.checks.needs import Needs
 from tests.product_sim.checks.progress import Progress
-from tests.product_sim.checks.requests import JobChanges, Refusals, Retries, Triggers
+from tests.product_sim.checks.requests import JobChanges, Refusals, Reschedules, Retries, Triggers
 from tests.product_sim.checks.schedules import Schedules
 from tests.product_sim.checks.sharing import Sharing
 from tests.product_sim.checks.teams import Privacy
 
 CHECKS = (
-    *(JobChanges, Triggers, Retries, Refusals, Schedules, Backfills, After, Needs),
+    *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
 )

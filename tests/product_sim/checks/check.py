@@ -44,6 +44,9 @@ class Check:
     def created(self, run):
         pass
 
+    def rescheduled(self, run):
+        """A triggered run has a new due time."""
+
     def released(self, run):
         """It no longer waits for its needs."""
 

@@ -91,6 +91,32 @@ class Triggers(Check):
                 assert self._created[request, job] <= wanted, f"{job} was triggered too often"
 
 
+class Reschedules(Check):
+    """jobs.md, "Run a job later": only a triggered run that has not started gets a new time."""
+
+    REASONS = ("RUN_STARTED", "RUN_FINISHED", "RUN_NOT_TRIGGERED")
+
+    def rescheduled(self, run):
+        assert not run.calls, f"{run} was rescheduled after it had started"
+        due_ms, now_ms = run.shown.due_time_ms, self.history.time_ms
+        assert any(
+            each.name == run.name and each.sent_ms - 1 <= due_ms - each.delay * 1_000 <= now_ms + 1
+            for each in self.history.asked(run.name, "reschedule_run")
+        ), f"nobody asked for the due time of {run}"
+
+    def answered(self, request):
+        run = self.history.runs.get(request.name) if request.method == "reschedule_run" else None
+        if run is None:
+            return
+        is_triggered = run.cause == "TRIGGER" and not run.parent
+        if request.reply:
+            assert is_triggered, f"{run} was rescheduled"
+        elif request.error.reason == "RUN_NOT_TRIGGERED":
+            assert not is_triggered, f"{run} was triggered"
+        elif request.error.reason == "RUN_STARTED":
+            assert run.was_assigned, f"{run} has not started"
+
+
 class Retries(Check):
     """jobs.md, "Runs and retries" and "Runs that are already waiting"."""
 
@@ -131,6 +157,7 @@ class Refusals(Check):
 
     REASONS = frozenset(
         {
+            *Reschedules.REASONS,
             *("JOB_NOT_FOUND", "RUN_NOT_FOUND", "JOB_HAS_ACTIVE_RUNS", "QUOTA_EXCEEDED"),
             *("UPSTREAM_UNSCHEDULED", "WIDE_CHANGE_IN_PROGRESS", "STALE_PLAN", "PARAMS_CHANGED"),
         }
