@@ -23,7 +23,9 @@ async def test_a_trigger_for_later_waits_for_the_upgrade(mixed, release):
                 async with AsyncClient([member.api_address], timeout=PATIENCE_S) as direct:
                     with pytest.raises(FailedPrecondition) as caught:
                         await direct.trigger("a", delay="1h")
-                assert caught.value.reason == "SCHEMA_TOO_OLD"
+                    with pytest.raises(FailedPrecondition) as moved:
+                        await direct.reschedule_run("a/manual-x", delay=0)
+                assert caught.value.reason == moved.value.reason == "SCHEMA_TOO_OLD"
             await check_that_new_pauses_are_rejected(client)
             await check_that_a_new_node_forwards_no_input(client)
         assert [run async for run in client.list_runs()] == []
@@ -44,7 +46,6 @@ async def check_that_new_pauses_are_rejected(client):
     for call in (
         lambda: client.pause_job("a", hold=True),
         lambda: client.resume_job("a", skip=True),
-        lambda: client.reschedule_run("a/manual-x", delay=0),
         lambda: client.pause_queue("default", until=datetime.now(UTC) + timedelta(hours=1)),
         lambda: client.create_job(paused),
         lambda: client.apply_jobs([paused]),
