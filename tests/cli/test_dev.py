@@ -180,3 +180,14 @@ def test_a_change_is_reported_once_the_files_are_stable(tmp_path, monkeypatch):
     assert [watch.changed() for _ in range(3)] == ["", "a", ""]
     Path("a").unlink()
     assert [watch.changed() for _ in range(3)] == ["", "a", ""]
+
+
+def test_a_file_that_is_rewritten_with_the_same_content_has_not_changed(tmp_path):
+    path = tmp_path / "version.py"
+    path.write_text("VERSION = 1\n")
+    watch = Watch(lambda: [str(path)])
+    path.write_text("VERSION = 1\n")
+    os.utime(path, ns=(1, 1))
+    assert (watch.changed(), watch.changed()) == ("", "")
+    path.write_text("VERSION = 2\n")
+    assert (watch.changed(), watch.changed()) == ("", os.path.relpath(path))

@@ -7,6 +7,7 @@ so a broken file ends only the child.
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import signal
 import subprocess
@@ -14,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from stat import S_ISREG
 
 from tocsin.cli import _output
 from tocsin.cli._children import stop_with_parent
@@ -24,10 +26,14 @@ SKIPPED_FOLDERS = frozenset({"__pycache__", "node_modules", "site-packages"})
 
 
 class Watch:
-    """Polls the files that `names` returns."""
+    """Polls the files that `names` returns.
+
+    It compares their content, because an application may rewrite a file each time it is imported.
+    """
 
     def __init__(self, names: Callable[[], Iterable[str]]) -> None:
         self._names = names
+        self._digests: dict[str, tuple[object, bytes]] = {}  # by file, with the status it had
         self._reported = self._seen = self._versions()
 
     def changed(self) -> str:
@@ -42,13 +48,21 @@ class Watch:
         self._reported = self._seen
         return os.path.relpath(name)
 
-    def _versions(self) -> dict[str, tuple[int, int, int]]:
+    def _versions(self) -> dict[str, bytes]:
         found = {}
         for name in self._names():
             with contextlib.suppress(OSError):  # an editor may be replacing it
                 status = os.stat(name)
-                found[name] = (status.st_mtime_ns, status.st_size, status.st_ino)
+                stamp = status.st_mtime_ns, status.st_size, status.st_ino
+                if name not in self._digests or self._digests[name][0] != stamp:
+                    self._digests[name] = stamp, _digest(name) if S_ISREG(status.st_mode) else b""
+                found[name] = self._digests[name][1]
         return found
+
+
+def _digest(name: str) -> bytes:
+    with open(name, "rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()
 
 
 def enter_child() -> bool:
