@@ -85,13 +85,14 @@ class Binding(Record, frozen=True):
 
     name: str
     issuer: str
-    conditions: tuple[tuple[str, str], ...]  # sorted (claim, required value) pairs; see GROUP
+    # Sorted (claim, required value) pairs. The claim `GROUP` means the issuer's groups claim.
+    conditions: tuple[tuple[str, str], ...]
     roles: tuple[str, ...]  # sorted
     revision: int = 0  # log index of its last change
 
     @property
     def pattern(self) -> tuple[str, str] | None:
-        """The condition that contains PLACEHOLDER."""
+        """The condition whose value contains `{namespace}`; None if there is none."""
         return next((each for each in self.conditions if PLACEHOLDER in each[1]), None)
 
 
@@ -129,7 +130,9 @@ class Actor(Record, frozen=True):
     principal: str
     token_id: str
     action: str
-    is_root_token: bool = False  # if so, only the leader can check the token (cluster file)
+    # True for a token from the cluster file. The state does not store such tokens, so only the
+    # leader checks them.
+    is_root_token: bool = False
 
 
 class AccessEvent(Record, frozen=True):

@@ -144,7 +144,8 @@ DEFAULT_EVENTS = (
 # Only jobs with `finish_within` or `pause_after_failures` raise these events. A subscription that
 # names them needs schema 6.
 OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
-RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)  # the others need schema 6
+# The events that exist before schema 6. A subscription that names any other needs schema 6.
+RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)
 ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
 ALARM_WATCHERS = ""  # the key in `State.subscriptions` for subscriptions to cluster alarms
 
@@ -162,7 +163,7 @@ class Notify(Record, frozen=True):
 
 
 class Period(Record, frozen=True):
-    """The scheduled time that a run works for, and the nominal times that it covers."""
+    """A run's own nominal time, and the span of nominal times that it covers."""
 
     nominal_time_ms: int
     from_ms: int
@@ -184,7 +185,8 @@ class Event(Record, frozen=True):
     token: int = 0  # of that attempt
     error_kind: str = ""
     error_message: str = ""  # shortened to `ERROR_CHARS_MAX`
-    # The number of failed runs in a row, including this run or ended by its success.
+    # The job's failed runs in a row. For a failure this includes the run itself; for a recovery it
+    # counts the failures before the successful run.
     streak: Annotated[int, Since(6)] = 0
     events: Annotated[tuple[Event, ...], Since(6)] = ()  # a summary's events, oldest first
     period: Annotated[Period | None, Since(6)] = None  # copied from the run
@@ -256,7 +258,7 @@ class CalendarSpec(Record, frozen=True):
     windows: tuple[Window, ...] = ()
     crons: tuple[str, ...] = ()
     description: str = ""
-    rules: str = ""  # as in `Schedule`
+    rules: str = ""  # the tzdata release whose rules are used for its time zone
 
 
 class ZoneRules(Record, frozen=True):
@@ -481,7 +483,9 @@ class Lease(Record, frozen=True):
     instance_id: str  # the only worker process that may use the lease
     grant_time_ms: int
     duration_ms: int
-    used_ms: int = 0  # logged time without a heartbeat; a new leader waits for the rest
+    # How long the lease has gone without a heartbeat, as last logged. A new leader lets it expire
+    # after the rest of `duration_ms`.
+    used_ms: int = 0
 
 
 class Attempt(Record, frozen=True):
@@ -526,8 +530,9 @@ class Family(Record, frozen=True):
     count: int
     done: bytes  # one bit for each child that has succeeded
     hosts: tuple[str, ...] = ()
-    created: int = 0  # children with a lower index were created since the parent's start or retry
-    swept: int = 0  # cancelling the parent has reached the children with a lower index
+    # The index of the next child to create. It begins at 0 when the parent starts or is retried.
+    created: int = 0
+    swept: int = 0  # while the parent is being cancelled: the index of the next child to cancel
     unfinished: int = 0
     succeeded: int = 0
     failed: int = 0
@@ -579,7 +584,7 @@ class Origin(Record, frozen=True):
     # The upstream run's period. A run started by `after` has no nominal time of its own.
     inherited: Annotated[Period | None, Since(6)] = None
     rerun: Annotated[int, Since(6)] = 0  # id of the `backfill --downstream` that created the run
-    params: Annotated[bytes, Since(6)] = b""  # a trigger's final values, as a JSON object
+    params: Annotated[bytes, Since(6)] = b""  # a triggered run's parameter values, as JSON
     child: Annotated[Child | None, Since(6)] = None
     # The arguments in `payload` that were copied from the job, and not given by the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
@@ -789,7 +794,9 @@ class Range(Record, frozen=True):
     to_ms: int
     count: int  # the number of times; a lower bound if one decision covered over 1,000
     outcome: Outcome
-    run: str  # COALESCED: the covering run. RUN: a run that may still miss its start deadline
+    # For COALESCED times, the run that covers them. For a RUN time, its run, as long as that may
+    # still miss its start deadline.
+    run: str
     reason: str
     version: int
     index: int  # log index of the entry that decided the last of them

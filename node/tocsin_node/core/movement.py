@@ -18,11 +18,11 @@ class ExclusiveKind(enum.StrEnum):
 
 
 class Exclusive(Record, frozen=True):
-    """The one operation that may run across the shards now. It is stored at home."""
+    """The lock held by the running cross-shard operation. The home shard stores it."""
 
     kind: ExclusiveKind
     holder: str
-    until_ms: int  # 0 for a move, which only its source can end
+    until_ms: int  # when the lock expires; 0 for a move, which only its source shard can end
 
 
 class MoveState(enum.StrEnum):

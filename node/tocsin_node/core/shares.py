@@ -120,7 +120,7 @@ def room(*, limit: int, total: int, held: int) -> int:
 
 
 def step_room(*, limit: int, total: int, held: int) -> int:
-    """Like `room`, for adding many items at once.
+    """How many items a namespace may add in one step to a resource with a shared limit.
 
     Beyond the limit, a namespace may grow only until it uses a tenth of the limit.
     """

@@ -22,7 +22,8 @@ class Behind(Record, frozen=True):
     from_ms: int
     to_ms: int
     count: int
-    excluded: bool = False  # True: a calendar excludes them. False: they get `behind_outcome`
+    # True if a calendar excludes these times. Otherwise their outcome is `Decision.behind_outcome`.
+    excluded: bool = False
 
 
 class Decision(Record, frozen=True):
@@ -53,7 +54,7 @@ class Decision(Record, frozen=True):
 
 
 class Plan(Record, frozen=True):
-    """The mark that a decision moves to, and the first nominal time after it."""
+    """A job's new mark (the time up to which it is decided), and its next nominal time."""
 
     mark_time_ms: int
     next_time_ms: int | None
@@ -66,8 +67,11 @@ class RequestKey(Record, frozen=True):
     id: str
     digest: bytes
     sent_time_ms: int = 0  # when the caller first sent it; 0: unknown
-    scope: Annotated[str, Since(5)] = ""  # the id is unique within a namespace, or `@principal`
-    actor: Annotated[Actor | None, Since(5)] = None  # see rules/access_log.py; None without auth
+    # The namespace, or `@principal`, within which the request id must be unique. Requests with
+    # different scopes can use the same id. Empty: all callers share one set of ids.
+    scope: Annotated[str, Since(5)] = ""
+    # Who sent the request, for the token check and the access log. None without authentication.
+    actor: Annotated[Actor | None, Since(5)] = None
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):

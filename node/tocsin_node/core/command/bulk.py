@@ -107,10 +107,11 @@ class BeginBackfill(Command, frozen=True, tag=49):
     uid: int
     from_ms: int
     to_ms: int
-    at_once: int  # limit on its unfinished runs
+    at_once: int  # how many runs of the backfill may be unfinished at once
     total: int
     again: str = ""
-    rerun: Annotated[tuple[RerunJob, ...], Since(6)] = ()  # this job and its downstream jobs
+    # With `--downstream`: the nominal times to run, for this job and each downstream job.
+    rerun: Annotated[tuple[RerunJob, ...], Since(6)] = ()
 
 
 class RerunTimes(Command, frozen=True, tag=102):
@@ -137,7 +138,7 @@ class BackfillRuns(Command, frozen=True, tag=50):
     range_from_ms: int = 0
     range_to_ms: int = 0
     left_to_ms: int = 0
-    left_count: int = 0  # 0: the range begins with the first of `times`
+    left_count: int = 0  # how many times of the ledger range come before `times`
     right_from_ms: int = 0
     right_count: int = 0
 

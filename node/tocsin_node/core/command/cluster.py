@@ -57,7 +57,7 @@ class DeleteGate(Command, frozen=True, tag=18):
 
 
 class ClockBase(Command, frozen=True, tag=38):
-    """Records the source of the leader's cluster time. It continues from the entry's time."""
+    """Records the source of cluster time, which continues from this log entry's timestamp."""
 
     source: str
     node_id: str = ""  # whose wall clock is trusted

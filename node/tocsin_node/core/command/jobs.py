@@ -86,10 +86,11 @@ class TriggerJob(Command, frozen=True, tag=7):
     # The run is due after the delay, counted from the entry's time, and not before `at_time_ms`.
     delay_ms: Annotated[int, Since(6)] = 0
     at_time_ms: Annotated[int, Since(6)] = 0
-    params: Annotated[bytes, Since(6)] = b""  # see `Origin.params`
+    params: Annotated[bytes, Since(6)] = b""  # the run's parameter values, as a JSON object
     # The job version that the trigger's input was checked against; 0: it was not checked.
     version: Annotated[int, Since(6)] = 0
-    default_args: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.default_args`
+    # The arguments in `payload` that were copied from the job, and not given by the trigger.
+    default_args: Annotated[tuple[str, ...], Since(7)] = ()
 
 
 class Fire(Command, frozen=True, tag=8):
@@ -137,7 +138,7 @@ class RaiseOverdue(Command, frozen=True, tag=95):
 
     schema: ClassVar[int] = 6
 
-    name: str  # the `FinishDeadline.name` of that deadline
+    name: str  # the overdue run's name; for a skipped occurrence, the job's name
 
 
 class ApplyJobs(Command, frozen=True, tag=42):

@@ -46,7 +46,8 @@ class Release(Command, frozen=True, tag=12):
     run: str
     token: int
     reason: str
-    # The worker's slot went to another shard. Such a release never uses an attempt.
+    # True if the worker returned the run because it had offered the slot to another shard. Such a
+    # release does not count toward `RELEASES_MAX` in rules/lease.py.
     withdrawn: Annotated[bool, Since(6)] = False
 
 
@@ -93,7 +94,8 @@ class NeededTimes(Record, frozen=True):
 class ReleaseRuns(Command, frozen=True, tag=100):
     """Lets runs start that were waiting for their needs.
 
-    The leader found the needs met at log index `seen_index`, by the upstream times in `times`.
+    The leader found the needs met at log index `seen_index`. `times` lists the occurrences of the
+    upstream jobs that met them.
     """
 
     schema: ClassVar[int] = 6

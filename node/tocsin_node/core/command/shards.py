@@ -42,7 +42,7 @@ class RecordOldWorkers(ShardCommand, frozen=True, tag=180):
 
 
 class CopyRows(ShardCommand, frozen=True, tag=185):
-    """Updates a shard's copy of the home shard's shared tables. `Copied` explains the numbers."""
+    """Updates a shard's copy of the home shard's shared tables, and its `Copied` record."""
 
     revision: int  # the command is rejected unless the copy has this revision
     version: int  # the version of the data that the rows were read from
@@ -58,10 +58,12 @@ class CopyChecked(ShardCommand, frozen=True, tag=186):
 
 
 class PlaceNamespace(ShardCommand, frozen=True, tag=135):
-    """Chooses the first shard of a namespace, at home."""
+    """Records in the home shard which shard a new namespace is assigned to."""
 
     namespace: str
-    shard: int  # ignored if the namespace has data at home, or a fence prefix ties it to a shard
+    # The requested shard. Ignored if the namespace already has data in the home shard, or a fence
+    # prefix ties it to a shard.
+    shard: int
 
 
 class AdoptNamespace(ShardCommand, frozen=True, tag=136):
@@ -72,13 +74,13 @@ class AdoptNamespace(ShardCommand, frozen=True, tag=136):
 
 
 class CloseQueue(ShardCommand, frozen=True, tag=137):
-    """Stops further namespaces from using a queue while home chooses its `Anchor`."""
+    """Closes a limited queue to new namespaces while the home shard chooses who may use it."""
 
     queue: str
 
 
 class OpenQueue(ShardCommand, frozen=True, tag=138):
-    """Reopens a closed queue, with `namespace` as its `Anchor`. None only undoes the closing."""
+    """Reopens a closed queue for the shard that owns `namespace`. None just undoes the closing."""
 
     queue: str
     closed_index: int
@@ -102,7 +104,7 @@ class EndExclusive(ShardCommand, frozen=True, tag=156):
 
 
 class BeginMove(ShardCommand, frozen=True, tag=157):
-    """Records a move of namespaces at home. Its log index becomes the move's id, or epoch."""
+    """Records a new move in the home shard. Its log index becomes the move's id, or epoch."""
 
     namespaces: tuple[str, ...]
     source: int
@@ -113,7 +115,7 @@ class BeginMove(ShardCommand, frozen=True, tag=157):
 
 
 class ReportMove(ShardCommand, frozen=True, tag=158):
-    """Records at home the state of a move, as its source shard has decided it."""
+    """Records in the home shard the state of a move, as its source shard has decided it."""
 
     epoch: int
     state: MoveState

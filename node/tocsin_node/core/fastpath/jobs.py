@@ -29,7 +29,11 @@ _T = TypeVar("_T")
 
 
 def create_jobs(state: State, command: CreateJobs) -> Result:
-    """Like `apply_jobs`, but returns only the summary text if every job was created."""
+    """Creates a batch of jobs, in bulk if possible.
+
+    Returns a summary such as `3+` after a bulk creation or a repeated request, and otherwise one
+    result per job.
+    """
     if (known := known_batch(state, command.request)) is not None:
         return known
     if create_all(state, command):

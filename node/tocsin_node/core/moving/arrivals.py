@@ -75,7 +75,8 @@ def verify(state: State, command: VerifyArrival) -> Result:
 def activate(state: State, command: ActivateArrival) -> Result:
     """Installs one bounded part of the copy. The result says whether it was the last part.
 
-    The first step also raises this shard's index offset.
+    The first step also raises this shard's index offset, so that its later log indexes exceed all
+    those in the copied data.
     """
     if _arrival(state, command.epoch, ArrivalStep.ACTIVE) is not None:
         return Applied(True, repeated=True)
@@ -95,7 +96,10 @@ def activate(state: State, command: ActivateArrival) -> Result:
 
 
 def discard(state: State, command: DiscardArrival) -> Result:
-    """Aborts the move here. It is recorded even before `BeginArrival`, which may still come."""
+    """Aborts a move on its target shard, and deletes the copied data.
+
+    The abort is recorded even if `BeginArrival` has not arrived, because it may still come.
+    """
     last = state.moves.arrival
     if last is None or last.epoch < command.epoch:
         state.moves.put(Arrival(command.epoch, (), command.source, ArrivalStep.DISCARDED))

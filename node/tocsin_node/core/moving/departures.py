@@ -57,7 +57,8 @@ def begin(state: State, command: BeginDeparture) -> Result:
     what = command.epoch, command.namespaces, command.target, command.force
     departure = Departure(*what, state.time_ms, state.time_ms)
     for namespace in command.namespaces:
-        # A namespace with no record was placed here, but its `AdoptNamespace` has not arrived yet.
+        # A namespace with no ownership record was assigned to this shard, but its `AdoptNamespace`
+        # command has not arrived yet.
         held = state.sharding.ownership.get(namespace)
         if held is not None and (held.phase is not Phase.ACTIVE or held.epoch > command.epoch):
             message = f"shard {state.sharding.shard_id} does not own namespace {namespace}"

@@ -49,7 +49,8 @@ def begin(state: State, command: BeginMove) -> Result:
             return _just_placed(placement.namespace)
     for namespace in command.namespaces:
         if namespace not in state.sharding.directory:
-            # Otherwise its first write could place it on a third shard.
+            # Record the namespace as being in the home shard. Otherwise its first write could place
+            # it on a shard that is neither the source nor the target of the move.
             state.sharding.put(Placement(namespace, HOME, 0))
     what = command.namespaces, command.source, command.target, command.force
     state.moves.put(Move(state.index, *what, command.ties, command.job_count, state.time_ms))

@@ -24,7 +24,10 @@ _ABOUT_RUNS = (commands.CancelRuns, commands.RetryRuns, commands.SweepRuns, comm
 def apply_as(
     state: State, actor: Actor, command: commands.Command, rule: Callable[[State, Any], Result]
 ) -> Result:
-    """Rejects the command if its token was revoked or expired on the way into the log."""
+    """Applies a caller's command, and records its changes in the access log.
+
+    The command is rejected if the caller's token was revoked or expired after it was proposed.
+    """
     session = state.access.sign_ins.active(actor.token_id, state.time_ms)
     if not actor.is_root_token and session is None:
         token = state.access.tokens.get(actor.token_id)

@@ -172,7 +172,8 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
         return own
     general = state.limits.jobs_per_namespace
     if state.schema >= 6 and general >= state.limits.jobs:
-        return own  # the default, which only repeats the cluster's limit
+        # `jobs_per_namespace` is no lower than the cluster's limit, so it is not a quota.
+        return own
     return min(own or general, general)
 
 
@@ -213,7 +214,8 @@ def counted_pending(state: State) -> int:
     if total < shares.ceiling(limit) or state.schema < 6:
         return total
     held = holdings(state, shares.PENDING_RUNS)
-    # One scan per entry. A read can fill the cache only for an index that is already applied.
+    # Finding the namespace with the most pending runs scans them all, so do it once per log entry.
+    # A read can fill this cache only for a log index that is already applied.
     if state.usage.most_pending[0] != state.index:
         state.usage.most_pending = state.index, shares.largest(held)
     return total - max(0, held[state.usage.most_pending[1]] - limit)
@@ -237,7 +239,7 @@ def refusal(state: State, resource: Resource, name: str, added: int = 1) -> Reje
 
 
 def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -> Rejected | None:
-    """As `refusal`, but ignores the namespace's quota."""
+    """Why the cluster's limit forbids adding to a resource, or None. Quotas are not checked."""
     meter = _METERS[resource]
     limit, total = meter.limit(state), meter.total(state)
     if state.transfers.incoming:
@@ -312,7 +314,7 @@ def upstream_refusal(state: State, job: str) -> Rejected | None:
         return None
     if must_coalesce(state, namespace := namespace_of(job)):
         message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
-    elif _feeds_backlog(state, job):  # The caller may not be allowed to see which namespace.
+    elif _feeds_backlog(state, job):  # Name no namespace: the caller may lack access to it.
         message = f"a job that runs after {job} is in a namespace with too many pending runs"
     else:
         return None

@@ -249,7 +249,7 @@ def for_retry(family: Family | None) -> Family | None:
 
 
 def error_of(run: Run) -> tuple[str, str]:
-    """The error kind and message of a parent that failed for its children; else empty."""
+    """The error kind and message if a parent's children failed or it had no hosts; else empty."""
     kind, _, message = run.reason.partition(": ")
     is_own = run.stage.family is not None and kind in (CHILDREN_FAILED, NO_HOSTS)
     return (kind, message) if is_own and run.state is RunState.FAILED else ("", "")

@@ -120,7 +120,8 @@ def start(state: State, ended: Run) -> None:
             inherited=ended.origin.period if state.schema >= 6 else None,
         )
         run = new_run(job, _unused_name(state, job, ended), origin)
-        # Only before schema 7 can the name be taken.
+        # Skip the run if its name is taken, which can happen only before schema 7, or if a waiting
+        # run of the held job covers it.
         if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
             continue
         put_run(state, run)

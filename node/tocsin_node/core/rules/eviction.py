@@ -18,7 +18,9 @@ from tocsin_node.core.store.shelves import Shelves
 from tocsin_node.core.store.state import State
 
 OUTPUTS_DROPPED_MAX = 500  # per entry, plus one for each run that the entry changes
-# Bounds on the work per entry and resource; store/shelves.py explains the terms.
+# Bounds on the work per log entry, for finished runs and for outputs separately. To "spare" a run
+# is to move it to the end of the eviction order, and to "shelve" one is to add it to its
+# namespace's eviction candidates (store/shelves.py).
 SPARED_MAX = 1_000  # runs to spare, plus three for each run that the entry changes
 # Runs to shelve, plus eight for each changed run. Runs that ended in the same entry are always
 # shelved together.
@@ -59,7 +61,7 @@ def _evict_orphans(state: State) -> None:
 
 
 def _in_job_order(state: State, name: str) -> str:
-    """The run to evict for a chosen one: that run, or one of its job that must go first.
+    """Returns the run to evict: `name`, or an older run of the same job that must go first.
 
     A job loses its runs in the order of their end, except that failures may outlast later runs.
     """
@@ -72,8 +74,8 @@ def _in_job_order(state: State, name: str) -> str:
 
 
 def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
-    """Evicts the runs that ended first, while `goes` accepts their end time."""
-    # Most entries evict nothing, so they read only one name.
+    """Evicts finished runs, oldest first, as long as `goes(end_time_ms)` is true."""
+    # Most log entries evict nothing, so begin by fetching only the oldest run.
     count = 1
     while state.finished and state.run_drops_left > 0:
         for name in state.finished.oldest(count):
@@ -137,7 +139,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
                 return
             else:
                 count = shelve(state.index + 1)
-                shelved_left -= count + 4  # finding them has a cost too
+                shelved_left -= count + 4  # add 4 for the cost of the search itself
                 is_all_shelved = not count
             continue
         run = state.runs[name]

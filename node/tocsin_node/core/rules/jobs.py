@@ -187,7 +187,7 @@ def _apply_job(state: State, item: CreateJob | UpdateJob) -> Result:
 
 
 def known_batch(state: State, key: RequestKey) -> Result | None:
-    """Like `checks.known_request` for a batch. It returns the stored summary of outcomes."""
+    """Detects a repeated batch request, and returns its stored summary; None if it is new."""
     known = checks.known_request(state, key, {}, "")
     if known is None or isinstance(known, Rejected):
         return known

@@ -81,9 +81,10 @@ def excluded_by(state: State, run: Run) -> str | None:
     own, overlaps = state.run_indexes[run.job], holds.may_overlap(run)
     if run.name in own.active:
         return None
-    # An active run that allows no overlap is the only one, unless a triggered run started ahead of
-    # a parent during a hold. Only a job with several versions and few active runs can have active
-    # runs with different overlap policies that way.
+    # Shortcut: a run that forbids overlap is normally its job's only active run, so if several are
+    # active, they all allow overlap. The exception is a triggered run that started ahead of a
+    # parent during a hold. Policies can then differ, but only if the job has runs of several
+    # versions and at most `HELD_MAX + 1` active runs.
     may_mix = own.outdated and state.families.started
     if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
         return None
@@ -243,7 +244,11 @@ def after_failure(
 
 
 def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
-    """As `release`, for a slot that went to another shard. It leaves no attempt in the record."""
+    """Makes a run ready again after its worker gave the slot to another shard instead.
+
+    That is no fault of the run or the worker, so the attempt is refunded, is not recorded, and does
+    not count toward `RELEASES_MAX`. A run that is being cancelled ends instead.
+    """
     if run.cancel_requested:
         return release(state, run, index=index, reason=reason)
     used = run.attempt_count - 1

@@ -44,7 +44,8 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     """
     spec = run.template
     found: Applicable = ()
-    # This entry has already granted a run under a limit of one, which may have been removed since.
+    # If this log entry has already granted a run under a concurrency limit of one, include every
+    # scope, because that limit may have been removed since.
     exclusive = state.alone_index == state.index
     if state.gates or exclusive:
         for counter in state.queue_leases.peek(spec.queue), own.namespace:
@@ -136,7 +137,8 @@ def spend(state: State, scopes: Applicable) -> Rejected | None:
     for counter, most in scopes:
         if most == 1:
             kind, name = counter.scope
-            stored = state.key_leases[name] if kind is ScopeKind.KEY else counter  # see `peek`
+            # A key's counter may be a temporary one from `peek`, so update the stored one.
+            stored = state.key_leases[name] if kind is ScopeKind.KEY else counter
             stored.alone_index = state.alone_index = index
         gate = counter.gate
         if gate is not None and gate.rate_runs:

@@ -30,7 +30,7 @@ def timeout_ms(state: State, run: Run) -> int:
 
 
 def unmet_cause(run: Run) -> str:
-    """Why a run failed for its needs; "" if it did not."""
+    """Which unmet need made a run fail; "" if it did not fail for that reason."""
     kind, _, cause = run.reason.partition(": ")
     return cause if kind == UNMET and run.awaits_needs and run.state is RunState.FAILED else ""
 

@@ -233,7 +233,7 @@ def _is_here(state: State, name: str) -> bool:
 
 
 def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:
-    """Whether a subscription with `after_failures` gets a dead letter or a recovery.
+    """Whether to send a `dead_letter` or `recovered` event, given `after_failures`.
 
     A subscription that missed the Nth failure, for example while paused, gets the next failure.
     """

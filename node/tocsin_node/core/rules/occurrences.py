@@ -51,8 +51,9 @@ class _Prepared(msgspec.Struct, gc=False):
 
     passed: Decision | None  # the part about earlier missed or skipped times, if any
     decision: Decision  # the decision without that part
-    suffix: str = ""  # of run names
-    begins: tuple[Origin, RunProgress] | None = None  # None without an occurrence
+    suffix: str = ""  # appended to the job's name to form the run's name
+    # The new run's origin and initial progress; None if the decision has no occurrence.
+    begins: tuple[Origin, RunProgress] | None = None
     behind: bool = False  # the occurrence also covers earlier times
     ledgers: LedgerCache = msgspec.field(default_factory=dict)
 
@@ -316,7 +317,8 @@ def _record_behind(
     Times that a calendar excludes are recorded as such, and the others with the given outcome.
     """
     if job.template.finish_within_ms and reason:
-        # A misfire leaves the occurrence itself to run.
+        # If the earlier times were MISSED, the occurrence itself still runs, so it does not count
+        # as skipped.
         own_ms = 0 if outcome is Outcome.MISSED else decision.occurrence_ms or 0
         if first_ms := _covers_from_ms(decision, own_ms):
             overdue.skipped(state, job, first_ms, reason)

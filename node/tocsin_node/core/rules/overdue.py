@@ -37,7 +37,7 @@ def skipped(state: State, job: Job, from_ms: int, reason: str) -> None:
 
 
 def lapsed(state: State, run: Run, reason: str) -> None:
-    """Treats the finish deadline of a run that missed its start as a skipped occurrence's."""
+    """Keeps the finish deadline of a run that missed its start deadline, as for a skipped time."""
     if (deadline := state.deadlines.pop(run.name, None)) is not None:
         skipped(state, state.jobs[run.job], deadline.from_ms, reason)
 

@@ -74,7 +74,7 @@ def remaining(state: State, change: int) -> list[RerunJob]:
 
 
 def params_refusal(state: State, name: str) -> Rejected | None:
-    """A backfill's runs take the defaults, so a job with a required parameter can have none."""
+    """Rejects a backfill of a job with a required parameter, as backfills use the defaults."""
     job = state.job(name)
     if state.schema < 7 or job is None or not (param := params.required(job.template)):
         return None

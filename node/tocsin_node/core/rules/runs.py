@@ -154,12 +154,12 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
 def _leased(
     state: State, group: Grants, run: Run, first_attempts: dict[tuple[int, int], RunProgress]
 ) -> RunProgress:
-    """Returns a run's progress after its grant. New runs share one via `first_attempts`."""
+    """Returns a run's progress after its grant. `first_attempts` caches it for similar new runs."""
     before, duration_ms = run.stage, run.template.lease_duration_ms
     is_new = before.revision == run.origin.create_index and not (
         before.last_token or before.hand_retry_count or before.refused_count
     )
-    key = before.ready_time_ms, duration_ms  # new runs differ in nothing else
+    key = before.ready_time_ms, duration_ms  # all that differs between new runs' progress
     after = first_attempts.get(key) if is_new else None
     if after is None:
         holder = group.worker_id, group.instance_id
@@ -578,7 +578,7 @@ def anew(state: State, run: Run) -> Run:
 
 
 def cancel(state: State, run: Run, reason: str) -> None:
-    """Cancels a run. One that is leased ends with its lease, and any other at once."""
+    """Cancels a run. A leased run ends when its lease does, and any other ends at once."""
     if run.cancel_requested:
         return
     _close_ranges(state, run)

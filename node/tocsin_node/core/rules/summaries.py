@@ -49,7 +49,8 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     run = _newest(state, subscription)
     if run is None:
         return state.time_ms
-    if run.due_time_ms > state.time_ms:  # the newest summary is full, so send the new one with it
+    # The newest summary is full but not due yet, so make the new one due at the same time.
+    if run.due_time_ms > state.time_ms:
         return min(run.due_time_ms, state.time_ms + interval_ms)
     return max(state.time_ms, run.due_time_ms + interval_ms)
 

@@ -30,7 +30,7 @@ _WORKER = "worker:"
 
 
 class Grants:
-    """Which namespaces have each queue once a command is applied."""
+    """Which namespaces will be allowed to use each queue after an `ApplyAccess` command."""
 
     def __init__(self, access: Access, command: ApplyAccess) -> None:
         self._access, self._command = access, command
@@ -92,7 +92,9 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
     stored = len(added)
     usable = len(added)
     for token in access.tokens.values() if added else ():
-        if token.parent in added:  # a root token has this id, and reusing it would end its sessions
+        # If a session's parent has the id of a new token, that parent is a root token. Reusing its
+        # id would end its sessions.
+        if token.parent in added:
             return Rejected(Reason.TOKEN_EXISTS, "a token id is in use", {"token": token.parent})
         if token.principal.startswith(f"{team}:") and not token.parent:
             stored += 1

@@ -76,7 +76,7 @@ def refusal(state: State, spec: JobSpec) -> Rejected | None:
 
 
 def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
-    """Like `refusal` for a calendar. Calendars cannot change during a tzdata update."""
+    """Rejects a calendar change during a tzdata update, or one made with outdated zone rules."""
     busy = next((one for one in state.wide_active.values() if one.kind is WideKind.TZDATA), None)
     if busy is not None:
         return _busy(busy.id, busy.done, busy.total)

@@ -139,7 +139,7 @@ def _load_templates(state: State, templates: list[JobSpec]) -> None:
 
 
 def _load_jobs(state: State, rows: _Jobs) -> None:
-    """Like `put_job` for each job, but by column. This dominates a start with many jobs."""
+    """Rebuilds and stores jobs from their columns. With many jobs, this dominates startup."""
     times, count = state.interner.times, len(rows.name)
     if len(times) >= SHARED_MAX:
         times.clear()

@@ -44,7 +44,7 @@ class Encoder:
         self._schema = schema
 
     def section(self, name: str, rows: list[Any]) -> Iterator[bytes]:
-        """Encodes up to `CHUNK_ROWS` rows for use outside a snapshot, jobs with templates."""
+        """Encodes up to `CHUNK_ROWS` rows outside a snapshot. Jobs include their definitions."""
         if name == "jobs":
             templates = _Templates()
             yield from self._encode_all("templates", templates.add(rows))

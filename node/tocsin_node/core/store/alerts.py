@@ -92,7 +92,7 @@ class Alerts:
             self.raised_by_namespace[namespace_of(name)] -= 1
 
     def index(self, job: Job) -> None:
-        """Indexes a job's alert. A postponed deadline is requeued only when its old time comes."""
+        """Indexes a job's alert. A postponed deadline is indexed again when its old time passes."""
         if job.watch is None or job.watch.alert_time_ms is None or job.deleted:
             self.clear(job.name)
         elif job.name not in self.raised:

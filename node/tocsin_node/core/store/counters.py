@@ -21,7 +21,7 @@ class LeaseCounter:
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
     alone_index: int = 0  # log index of the newest grant under a concurrency limit of one
-    # Namespaces only:
+    # The remaining fields are used only in the counter of a namespace.
     waiting: int = 0  # runs in PENDING or RETRY_WAIT
     failed: int = 0  # dead letters
     finished_count: int = 0
@@ -29,7 +29,7 @@ class LeaseCounter:
     # If True, call `Usage.grew` after raising `finished_count` or `output_bytes`.
     is_ranked: bool = True
     has_spared: bool = False  # eviction may have spared some of its runs; see shelves.py
-    references: int = 0  # from run indexes, which keep the counter alive
+    references: int = 0  # how many run indexes use this counter; it is kept while any does
 
 
 class LeaseCounters(dict[str, LeaseCounter]):
@@ -48,7 +48,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
     ) -> None:
         self._kind, self._gates, self._on_removed = kind, gates, on_removed
         self._rotation: deque[str] = deque()  # all names, in the order of their next check
-        self._created = 0  # since the last check
+        self._created = 0  # counters created since the last `remove_unused`
 
     def __missing__(self, name: str) -> LeaseCounter:
         scope = self._kind, name
@@ -58,7 +58,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
         return counter
 
     def peek(self, name: str) -> LeaseCounter:
-        """A lookup for reads. A missing counter is returned empty, and is not stored."""
+        """Returns a counter without storing a new one. A missing counter is returned empty."""
         scope = self._kind, name
         return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
 

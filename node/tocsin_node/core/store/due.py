@@ -93,7 +93,7 @@ class Due:
         if not isinstance(bucket, list):
             return
         head, stale = self._heads.get(second, 0), self._stale.get(second, 0)
-        if bucket[head] == job.name:  # usual when jobs fire one by one
+        if bucket[head] == job.name:  # the first name, as is usual when jobs fire one by one
             head = self._heads[second] = head + 1
         else:
             stale = self._stale[second] = stale + 1

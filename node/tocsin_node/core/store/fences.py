@@ -7,7 +7,7 @@ import heapq
 from tocsin_node.core.model import Fence, namespace_of
 from tocsin_node.core.shares import Holdings
 
-FENCES_DROPPED_MAX = 500  # per entry
+FENCES_DROPPED_MAX = 500  # expired fences that one log entry may drop
 FENCE_ENDS_SPARE = 1_000  # outdated heap entries that are tolerated
 
 
@@ -17,7 +17,7 @@ class Fences(dict[str, Fence]):
     __slots__ = ("_drops_left", "_ends", "held")
 
     def __init__(self) -> None:
-        self.held = Holdings()  # by the namespace of the run that last advanced each
+        self.held = Holdings()  # fence counts, by the namespace that last advanced the fence
         self._drops_left = 0
         self._ends: list[tuple[int, str]] = []  # heap; may hold outdated expiry times
 

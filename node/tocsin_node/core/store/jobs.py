@@ -120,7 +120,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
         for watched in _watched_by(job):
             state.subscriptions.setdefault(watched, {})[job.name] = None
     if state.failing and not state.subscriptions:
-        state.failing.clear()  # it is not maintained without subscriptions
+        state.failing.clear()  # `failing` is kept up to date only while there are subscriptions.
         state.reported.clear()
     if state.alarms and ALARM_WATCHERS not in state.subscriptions:
         state.alarms.clear()

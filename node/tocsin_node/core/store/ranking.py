@@ -6,7 +6,9 @@ import abc
 import heapq
 from typing import TypeVar
 
-_UNRANKED = 1 << 62  # above any usage, so that a holder reports its growth only once
+# The rank of a holder that has grown since it was last ranked. It exceeds any usage, so the holder
+# need not call `Ranking.grew` again.
+_UNRANKED = 1 << 62
 _STALE_SPARE = 64  # outdated heap entries that are tolerated, beyond one per holder
 
 
@@ -17,7 +19,7 @@ class Holder(abc.ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.rank = -1  # `held` as the heap knows it
+        self.rank = -1  # the value of `held` when it was last put in the ranking's heap
 
     @property
     @abc.abstractmethod

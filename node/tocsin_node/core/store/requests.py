@@ -42,7 +42,7 @@ class Requests(dict[str, Request]):
 
     def __init__(self, on_names: Callable[[Collection[str]], None]) -> None:
         keep_hashes(self)
-        self.floor_ms = 0  # for every owner; see `floor_of`
+        self.floor_ms = 0  # requests accepted up to this time may be forgotten, whoever owns them
         self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, most recently raised last
         self.owners: Ranking[_Owner] = Ranking()
         self._drops_left = 0
@@ -50,7 +50,7 @@ class Requests(dict[str, Request]):
         self._on_names = on_names
 
     def id_of(self, key: RequestKey) -> str:
-        """The id under which a request is stored; unscoped if accepted before auth was on."""
+        """A request's stored id: `scope/id`, or just the id if accepted without a scope."""
         if not key.scope:
             return key.id
         unscoped = self.get(key.id)

@@ -177,13 +177,16 @@ def _forget_covered(state: State, run: Run) -> None:
 
 
 def covering_run_evicted(state: State, run: Run) -> None:
-    """Records a removed run that covered several times. Call it after `run_evicted`."""
+    """Keeps an evicted run's result for the other times it covered. Call after `run_evicted`."""
     if run.nominal_time_ms is not None and run.cause is not Cause.CHILD:
         _keep_covering_result(state, state.jobs[run.job], run.nominal_time_ms, run.state)
 
 
 def run_evicted(state: State, run: Run) -> None:
-    """Stores a removed run's result. A success needs this only up to `Retention.since_ms`."""
+    """Stores the result of an evicted run.
+
+    Callers may skip this for a success after `Retention.since_ms`, which can be inferred.
+    """
     time_ms = run.nominal_time_ms
     if state.schema < 6 or time_ms is None or run.cause is Cause.CHILD:
         return

@@ -88,7 +88,7 @@ class Retention:
         self.since_index, self.since_ms = since
 
     def beginning(self) -> list[tuple[int, int]]:
-        """The argument of `begin`, if it was called."""
+        """The snapshot row that says when recording of results began; empty if that is unset."""
         return [(self.since_index, self.since_ms)] if self.since_index else []
 
     def put(self, results: Results) -> None:

@@ -33,13 +33,13 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     name: str
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
-    watched: bool  # `Job.is_watched`
+    watched: bool  # whether the job has a success deadline, finish deadline or automatic pause
     ledger: Ledger | None = None  # replicated, unlike the rest; stored here to save a table
     runs: Names = ()  # all, in order of creation
     # The order of `pending`, `scheduled` and `active` differs after a restore, so rules must sort.
     pending: Names = ()
     scheduled: Names = ()  # pending occurrences that were never granted
-    shuffled: bool = False  # `scheduled` may not be in order of creation
+    shuffled: bool = False  # True if `scheduled` may be out of creation order
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()
@@ -84,7 +84,8 @@ class Finished:
     def __init__(self) -> None:
         self._buckets: Buckets[None] = Buckets()
         self._count = 0
-        self._newest: OrderedSet = {}  # the bucket of `_newest_index`, unless it is empty
+        # Caches the bucket for `_newest_index`. If it is empty, `add` looks the bucket up again.
+        self._newest: OrderedSet = {}
         self._newest_index = 0
 
     def __len__(self) -> int:

@@ -65,7 +65,7 @@ def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
 
 
 def retire_run(state: State, name: str) -> None:
-    """Evicts a finished run. Every eviction, by age, per job or for room, passes through here."""
+    """Evicts a finished run, and counts it toward the log entry's limit. Every eviction uses it."""
     state.run_drops_left -= 1
     drop_run(state, name)
 
@@ -73,7 +73,8 @@ def retire_run(state: State, name: str) -> None:
 def retain(state: State, own: RunIndex) -> None:
     """Evicts a job's finished runs beyond its limit, failed ones last.
 
-    If the entry's budget runs out, the rest are evicted when the job's next run ends.
+    One log entry may evict only about `RUNS_DROPPED_MAX` runs. If it reaches that limit, the rest
+    are evicted when the job's next run ends.
     """
     most = state.jobs[own.name].template.keep_runs or state.limits.runs_per_job
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:
@@ -134,7 +135,8 @@ def release_version(state: State, run: Run) -> None:
 
 def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     name, stage = run.name, run.stage
-    alone = own.runs if type(own.runs) is tuple else (name,)  # a job's only run shares its tuple
+    # If this is the job's only run, reuse the tuple in `own.runs` to save memory.
+    alone = own.runs if type(own.runs) is tuple else (name,)
     state.waiting[name] = own
     own.namespace.waiting += 1
     own.pending = added(own.pending, name) if own.pending else alone
@@ -276,9 +278,10 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
 
 
 def shelve_runs(state: State, before_index: int) -> int:
-    """Adds the next entry's finished runs to their shelves (shelves.py); returns how many.
+    """Adds the oldest finished runs that are not yet eviction candidates to their shelves.
 
-    It adds nothing if those runs ended at or after `before_index`.
+    One call takes all the runs that one log entry ended, and returns how many. It adds nothing if
+    they ended at or after `before_index`. See shelves.py.
     """
     shelves = state.usage.finished
     start_index = shelves.next_index

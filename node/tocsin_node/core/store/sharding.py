@@ -15,13 +15,15 @@ class Sharding:
         self.shard_id = HOME  # a new shard learns its id from `FoundShard`
         self.index_offset = 0  # added to each log index before its entry is applied
         self.shards: dict[int, Shard] = {}  # by id, without home
-        self.directory: dict[str, Placement] = {}  # decided at home; only a hint elsewhere
+        # Each namespace's shard. The home shard decides it; other shards' copies are only hints.
+        self.directory: dict[str, Placement] = {}
         self.ownership: dict[str, Ownership] = {}
         self.anchors: dict[str, Anchor] = {}  # by queue; decided at home
-        self.index_floor = 0  # see `raise_index`; 0 between entries
+        # The index that later log entries must exceed, as set by `raise_index`. 0 between entries.
+        self.index_floor = 0
         self.old_workers: dict[
             str, int
-        ] = {}  # see rules/sharding/old_workers.py; times, the oldest first
+        ] = {}  # by queue, when a worker without shard support was last recorded; oldest first
         self.copied = Copied()
         self.put_count = 0  # not replicated; it shows listeners that a record has changed
 
@@ -73,7 +75,7 @@ class Sharding:
         return None if placement is None else placement.shard
 
     def identity(self) -> list[tuple[int, int]]:
-        """The snapshot row of the id and the offset, if either is set."""
+        """The snapshot row with this shard's id and index offset; empty if both are 0."""
         row = self.shard_id, self.index_offset
         return [row] if any(row) else []
 

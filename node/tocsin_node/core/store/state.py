@@ -278,7 +278,9 @@ class State:
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
         self.alone_index = 0  # log index of the newest grant under a concurrency limit of one
-        self.strays: dict[str, tuple[Scope, int]] = {}  # leased runs; see keys.py
+        # By run, the concurrency key and limit of each leased run whose job was deleted or has
+        # changed its key.
+        self.strays: dict[str, tuple[Scope, int]] = {}
         self.feed = ChangeFeed(self.runs)
         self.due = Due(self.jobs, on_names)
 

@@ -14,9 +14,9 @@ class Manifest(Record, frozen=True):
 
     namespaces: tuple[str, ...]
     schema: int
-    index: int  # of the source; no index in the data is higher
+    index: int  # the source shard's log index; no index in the data is higher
     tzdata: str
-    zones: tuple[str, ...]  # in use
+    zones: tuple[str, ...]  # the time zones that the moved data uses
     sections: tuple[str, ...]
     amounts: dict[str, int]  # usage by resource name, for the limits that reject additions
     gates: int
@@ -28,26 +28,26 @@ class Transfer(Record, frozen=True):
     """The progress of one arriving copy."""
 
     epoch: int
-    count: int = 0  # of staged pieces
+    count: int = 0  # how many pieces have been received
     digest: bytes = b""
     manifest: Manifest | None = None  # set once it is verified
     is_installing: bool = False
-    piece: int = 0  # the position of the next unit to install
+    piece: int = 0  # installing continues in the piece with this number, at byte `offset`
     offset: int = 0
     # Old id to new id, for arriving bulk operations whose id is already used on this shard.
     new_ids: dict[int, int] = msgspec.field(default_factory=dict)
 
 
 class Transfers:
-    """The state of namespace copies. It is empty unless a move has begun at some time.
+    """The data that is moving into this shard. It is empty unless a move has ever begun.
 
     Attributes:
-        incoming: by epoch.
-        pieces: the staged data that is not installed yet, by epoch and number.
-        halts: by namespace, the last periods in which it was quiet or sealed, oldest first.
+        incoming: the progress of each arriving copy, by the epoch (id) of its move.
+        pieces: the received data that is not installed yet, by epoch and piece number.
+        halts: by namespace, the last periods in which a move stopped it, oldest first.
         is_installing: whether any copy is partly installed. Eviction then waits.
-        installed_index: of the last entry in which this process installed jobs.
-        purging: a cache of the jobs that each released namespace has left.
+        installed_index: the index of the last log entry in which this process installed jobs.
+        purging: a cache of the jobs still to delete, for each namespace that has moved away.
     """
 
     __slots__ = ("halts", "incoming", "installed_index", "is_installing", "pieces", "purging")

@@ -36,7 +36,7 @@ class Usage:
         self.outputs = Shelves()
         self.output_bytes = 0
         self.most_pending = -1, ""  # a cache: a log index, and who had the most pending runs then
-        self._grown: dict[str, LeaseCounter] = {}  # since the last call of `rank`
+        self._grown: dict[str, LeaseCounter] = {}  # namespaces that grew since the last `rank`
         # Output size by run, grouped by the log index that ended the run's last attempt.
         self._unshelved: Buckets[int] = Buckets()
 
@@ -86,7 +86,7 @@ class Usage:
             self.checkpoints.add(counter.scope[1], checkpoint)
         if before is not None and before.stage.attempts:
             if stage.attempts is before.stage.attempts and after.result is before.result:
-                return  # the output keeps its place
+                return  # the output is unchanged, so it keeps its place in the eviction order
             self._remove_output(counter, before)
         if stage.attempts and (size := output_size(after)):
             self.add_output(counter, after.name, stage.attempts[-1].end_index, size)
@@ -123,7 +123,7 @@ class Usage:
         self.output_bytes -= size
 
     def oldest_outputs(self) -> tuple[list[str], int] | None:
-        """The sorted runs with the oldest output not yet shelved, and its log index."""
+        """The sorted runs with the oldest outputs not on an eviction shelf, and their end index."""
         if not self._unshelved:
             return None
         end_index = self._unshelved.first()
@@ -138,7 +138,7 @@ class Usage:
         return len(self._unshelved.close(oldest[1]))
 
     def shelve_passed_outputs(self) -> None:
-        """Shelves newly arrived outputs that are older than `outputs.next_index`."""
+        """Shelves the outputs from another shard that eviction's walk has already passed."""
         self.rank()
         next_index = self.outputs.next_index
         while self.shelve_outputs(next_index):

@@ -240,7 +240,7 @@ class _Reader:
                 rows[section].append((name, value))
 
     def _uses(self, spec: JobSpec) -> list[Any]:
-        """Notes a definition's zones, and returns the calendar versions that are new."""
+        """Notes a definition's time zones, and returns its calendar versions not yet exported."""
         for zone in filter(None, map(zones.zone_of, spec.schedules)):
             self._zones[zone] = None
         return self._new_calendar_versions(zip(spec.exclusions, spec.calendars, strict=True))
@@ -251,7 +251,7 @@ class _Reader:
         return self._section(name, (run for at in sorted(groups) for run in order(groups[at])))
 
     def _scan(self, name: str, rows: Iterable[_T], key: Callable[[_T], str]) -> Iterator[bytes]:
-        """The rows whose key is a name in one of the namespaces."""
+        """Exports as section `name` the rows whose key belongs to one of the moved namespaces."""
         everything, found = list(rows), list[_T]()
         for start in range(0, len(everything), SCAN_STEP):
             found += [row for row in everything[start : start + SCAN_STEP] if self._has(key(row))]
@@ -283,7 +283,7 @@ class _Reader:
         return namespace_of(subject) in self._namespaces or bool(_ABOUT_MANY.match(subject))
 
     def _shared(self) -> Iterator[bytes]:
-        """The small tables, and the namespaces' part in records that the shard keeps."""
+        """Exports the namespaces' limits, evictions and halts, and the hosts and zones they use."""
         state, names = self._state, self._namespaces
         gates = [state.gates.get((ScopeKind.NAMESPACE, name)) for name in names]
         queues = [state.gates.get((ScopeKind.QUEUE, name)) for name in self._queues]
@@ -337,14 +337,19 @@ def _in_slices(rows: list[_T], visit: Callable[[_T], None]) -> Iterator[bytes]:
 
 
 def _results(state: State, job: Job) -> Results | None:
-    """Returns a job's results for export, with the shard's floor if the job predates schema 6."""
+    """Returns a job's stored results for export.
+
+    If the job is older than the recording of results, its result floor is raised to the time when
+    this shard began recording, because the target shard does not know that time.
+    """
     retention = state.retention
     results = retention.results.get(job.name)
     if job.uid > retention.since_index:
         return results
     results = results or Results(job.name)
     results = replace(results, floor_ms=max(results.floor_ms or 0, retention.since_ms))
-    # The target would not record the newest success below the floor when it evicts the run.
+    # Store the job's newest success explicitly if it is from before results were recorded. The
+    # target shard would not record it when it evicts the run.
     own = state.run_indexes.get(job.name)
     for run in map(state.runs.__getitem__, reversed(own.done) if own else ()):
         time_ms = run.nominal_time_ms

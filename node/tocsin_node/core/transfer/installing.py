@@ -34,7 +34,7 @@ _ROW_TYPES: dict[str, Any] = {
 
 
 def install_step(state: State, epoch: int) -> bool:
-    """Does a bounded part of the work. True once the copy is installed, or if there is none."""
+    """Installs a bounded part of an arriving copy. True once nothing is left to install."""
     transfer = state.transfers.incoming.get(epoch)
     if transfer is None:
         return True
@@ -59,7 +59,8 @@ def install_step(state: State, epoch: int) -> bool:
         state.transfers.put(transfer)
         return False
     state.transfers.drop(epoch)
-    state.feed.forget(state.index)  # the feed does not list the arrived runs by revision
+    # The change feed lacks the runs that arrived, so it cannot answer for earlier revisions.
+    state.feed.forget(state.index)
     return True
 
 
@@ -142,7 +143,7 @@ def _finished(state: State, transfer: Transfer, name: str, rows: list[str]) -> N
 
 
 def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> None:
-    """Puts the shelved outputs in order of age. They were shelved in the order of their runs."""
+    """Orders the arrived outputs for eviction by their own age, instead of their runs' order."""
     shelves = state.usage.outputs
     for run in map(state.runs.__getitem__, rows):
         if (end_index := run.attempts[-1].end_index) < shelves.next_index:
@@ -150,7 +151,7 @@ def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> No
 
 
 def _evicted(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
-    """Records the source's evictions, so that a watch that resumes here learns of them."""
+    """Records the source's evictions, so that a watch resumed on this shard learns of them."""
     snapshot.load_section(state, name, rows)
     state.feed.dropped_revision = max(state.feed.dropped_revision, *(row[1] for row in rows))
 
@@ -167,7 +168,8 @@ def _requests(state: State, transfer: Transfer, name: str, rows: Any) -> None:
     requests = state.requests
     for id_, request in zip(rows.id, rows.each(), strict=True):
         if id_ not in requests:
-            # A repeated backfill is answered by its index, which is the id of its operation.
+            # A repeated backfill request finds its bulk operation by `request.index`. If that
+            # operation got a new id on this shard, the request must use it too.
             index = request.index
             if index in transfer.new_ids and request.subject.count("/") == 1:
                 index = transfer.new_ids[index]

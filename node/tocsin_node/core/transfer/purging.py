@@ -1,4 +1,4 @@
-"""Deletes the data of a namespace that has moved away. It raises no events and is no eviction."""
+"""Deletes a namespace's data after it has moved away. It records no events or evictions."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def purge_step(state: State, namespace: str) -> bool:
 
 
 def remove_some(state: State, namespaces: Iterable[str]) -> bool:
-    """As `purge_step`, whoever owns the namespaces."""
+    """Removes some of the namespaces' data without checking ownership. True when none is left."""
     removals = chain.from_iterable(_removals(state, name) for name in namespaces)
     return sum(1 for _ in islice(removals, STEP_RECORDS)) < STEP_RECORDS
 

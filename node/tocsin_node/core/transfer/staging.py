@@ -111,7 +111,8 @@ def _incompatible(state: State, manifest: Manifest) -> str:
 
 def _no_room(state: State, manifest: Manifest) -> str:
     for resource in RESERVED:
-        held = capacity.held_by(state, resource, manifest.namespaces)  # left by an earlier move
+        # Data that an earlier move left on this shard will be replaced, so it counts as room.
+        held = capacity.held_by(state, resource, manifest.namespaces)
         added = manifest.amounts.get(resource.name, 0) - held
         share = capacity.share(state, resource, "")
         free = max(0, share.limit - share.total - capacity.reserved(state, resource))

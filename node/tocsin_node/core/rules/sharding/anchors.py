@@ -29,7 +29,7 @@ def users(state: State, queues: Iterable[str]) -> dict[str, set[str]]:
         for run in map(state.runs.__getitem__, (*state.unfinished(), *state.families.started)):
             if run.template.queue in found:
                 found[run.template.queue].add(namespace_of(run.job))
-    # A namespace that has left may not be deleted yet.
+    # Leave out namespaces that have moved to another shard but whose data is not deleted yet.
     return {queue: set(filter(state.sharding.holds, names)) for queue, names in found.items()}
 
 

@@ -59,7 +59,7 @@ def _put_session(state: State, session: SignInSession) -> None:
 
 
 def _queues(state: State) -> dict[str, ScopeLimits]:
-    """The settings of the queues. Each shard has its own buckets."""
+    """The queues' settings, without the token bucket levels, which each shard keeps itself."""
     gates = (gate for gate in state.gates.values() if gate.kind is ScopeKind.QUEUE)
     return {gate.name: replace(gate, level=0, level_time_ms=0) for gate in gates}
 

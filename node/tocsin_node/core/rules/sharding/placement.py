@@ -72,7 +72,7 @@ def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
 
 
 def first_write_refusal(state: State, command: Command) -> Rejected | None:
-    """Rejects a write that would create a namespace at home, though tied to another shard."""
+    """Rejects a new namespace's first write to the home shard if it is tied to another shard."""
     if state.sharding.shard_id != HOME or not isinstance(command, _CREATING):
         return None
     for namespace in touches.namespaces(state, command):

@@ -29,7 +29,7 @@ def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
 
 
 def groups(state: State, namespaces: Iterable[str]) -> Iterator[dict[str, str]]:
-    """Divides namespaces into those that move together. Each group is as `tied` returns it."""
+    """Yields each group of namespaces that must move together, with the reason for each tie."""
     neighbours, seen = _neighbours(state), set[str]()
     for namespace in namespaces:
         if namespace not in seen:
