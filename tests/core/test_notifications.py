@@ -11,6 +11,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     RELEASED_EVENTS,
     After,
+    AttemptOutcome,
     Cause,
     EventKind,
     Job,
@@ -213,7 +214,7 @@ def test_several_events_of_one_entry_have_names_of_their_own(m: Machine) -> None
     m.create(JOB, every_s=0, overlap=Overlap.ALLOW)
     subscribe(m)
     held = [(run.name, m.grant(run.name)) for run in (m.trigger(JOB), m.trigger(JOB))]
-    failed = c.AttemptOutcome.FAILED
+    failed = AttemptOutcome.FAILED
     m.apply(*(c.Complete(run, token, failed, retryable=False) for run, token in held))
     index = m.state.index
     assert [run.name for run in m.runs(SUB)] == [f"{SUB}/event-{index}-{n}" for n in (1, 2)]

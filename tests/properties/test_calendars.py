@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.model import (
+    AttemptOutcome,
     CalendarSpec,
     Dates,
     Job,
@@ -217,7 +218,7 @@ class Life:
         for name in self.random.sample(names, min(2, len(names))):
             (granted,) = self.apply_loosely(c.Grant(name, "w", "w"))
             if isinstance(granted, Applied):
-                self.apply(c.Complete(name, self.state.index, c.AttemptOutcome.SUCCEEDED))
+                self.apply(c.Complete(name, self.state.index, AttemptOutcome.SUCCEEDED))
 
     def apply_loosely(self, command: c.Command) -> list[object]:
         self.log.append((self.state.index + 1, self.now_ms, [c.encode(command)]))

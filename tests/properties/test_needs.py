@@ -11,6 +11,7 @@ from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import (
+    AttemptOutcome,
     CalendarSpec,
     Cause,
     Misfire,
@@ -125,7 +126,7 @@ class World:
         for name in list(self.m.state.pending.get(UP, ())):
             self.apply(c.Grant(name, "w", "w"))
             if lease := self.m.state.runs[name].lease:
-                outcome = c.AttemptOutcome("FAILED" if self.rng.random() < 0.1 else "SUCCEEDED")
+                outcome = AttemptOutcome("FAILED" if self.rng.random() < 0.1 else "SUCCEEDED")
                 self.apply(c.Complete(name, lease.token, outcome, retryable=False))
 
     def edit(self):

@@ -8,6 +8,7 @@ the ledger can be recomputed.
 from __future__ import annotations
 
 import random
+import re
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Sequence
@@ -624,7 +625,11 @@ class World:
                 if not job.deleted and self.comes_after(job, run):
                     made = f"{job.name}/after-{run.name.rpartition('/')[2]}.{run.uid}"
                     made += f".{run.hand_retry_count}" * (run.hand_retry_count > 0)
-                    found = made in self.state.runs or made in self.state.changed_runs
+                    # A name that another run could have ends with a hash.
+                    pattern = re.escape(made) + "(-[0-9a-f]{12})?"
+                    found = made in self.state.runs or any(
+                        re.fullmatch(pattern, each) for each in self.state.changed_runs
+                    )
                     assert found or len(made) > 100, f"{made} is missing"
         if self.state.changed_jobs:
             self.check_no_cycle()
