@@ -23,6 +23,7 @@ SLOW_HARNESSES = (
     "tests.support.shard_processes",
     "tests.support.shards",
     "tests.support.spanning",
+    "tocsin_node.verify.preload",
     "tocsin_node.verify.scratch",
 )
 
