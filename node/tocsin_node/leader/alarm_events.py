@@ -11,7 +11,8 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 LOOK_MS = 5_000
-LASTS_MS = 30_000  # a shorter change, such as a node's restart, is not reported
+# an alarm change is reported only if it lasts this long, so a node's restart is not
+LASTS_MS = 30_000
 TEXT_CHARS_MAX = 1_024
 
 
@@ -21,7 +22,8 @@ class AlarmEvents(LeaderLoop):
     def __init__(self, replica: Replica) -> None:
         super().__init__("alarm events")
         self._replica = replica
-        self._since: dict[str, int] = {}  # when each kind began to differ from the log
+        # By kind of alarm: when its count began to differ from the count last reported.
+        self._since: dict[str, int] = {}
         self._idle = False
         replica.subscribe(self._on_changes)
 

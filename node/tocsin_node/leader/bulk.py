@@ -26,7 +26,8 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-PIECE_MAX = 200  # jobs per piece; applying a piece is one step of the event loop
+# Most jobs in one piece of a bulk operation. Applying a piece blocks the event loop.
+PIECE_MAX = 200
 PIECE_DECISIONS_MAX = 1_000  # a piece ends once its steps decide this many occurrences
 SCAN_NAMES = 5_000  # names sorted between two yields to the event loop
 
@@ -78,7 +79,9 @@ class BulkOperations(LeaderLoop):
         self._walked = 0
 
     async def _clean_up(self) -> None:
-        self._replica.state.alerts.unplannable.clear()  # this loop may stop after the ticker
+        # The ticker clears these alerts too, but this loop may add one after the ticker has
+        # stopped.
+        self._replica.state.alerts.unplannable.clear()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and changes.wide:
@@ -166,7 +169,7 @@ class BulkOperations(LeaderLoop):
         except Exception as error:
             log.exception("wide change %d cannot plan job %s; skipping it", change.id, name)
             if (job := state.job(name)) is not None:
-                state.alerts.plan_failed(job, error, now_ms)  # the ticker clears it
+                state.alerts.plan_failed(job, error, now_ms)  # the ticker clears this alert later
             return None
 
     def _log_rejections(self, change: BulkOperation, results: Iterable[object]) -> bool:

@@ -45,7 +45,7 @@ def wanted_limits(replica: Replica) -> ByteLimits:
 
 
 def limit_warnings(replica: Replica) -> list[str]:
-    """Names the limits that an upgraded cluster still lacks."""
+    """Returns a warning that names the byte limits which are unset, as after an upgrade."""
     wanted = asdict(wanted_limits(replica))
     unset = ", ".join(f"limits.total_{kind}" for kind, most in wanted.items() if not most)
     if not unset or replica.state.schema < SetByteLimits.schema:
@@ -74,7 +74,8 @@ class ByteLimitKeeper(LeaderLoop):
         if replica.state.schema < SetByteLimits.schema:
             await self._wake.wait(None)
         elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
-            await replica.execute(SetByteLimits(wanted), reserved=True)  # each entry evicts outputs
+            # Applying this command also evicts outputs, so it is repeated until they fit.
+            await replica.execute(SetByteLimits(wanted), reserved=True)
         else:
             for warning in limit_warnings(replica):
                 log.warning("%s", warning)

@@ -39,7 +39,7 @@ class ClockKeeper(LeaderLoop):
 
     async def _pass(self) -> None:
         clock = self._replica.clock
-        clock.now_ms()  # the clock may find a source when it is read
+        clock.now_ms()  # reading the clock lets it choose a source of cluster time
         now = (str(clock.source), clock.trusted_node, clock.stepped_ms)
         base = self._replica.state.base
         if base is not None and (*now[:2], self._logged[2]) == (base.source, base.node_id, now[2]):

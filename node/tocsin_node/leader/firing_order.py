@@ -18,7 +18,7 @@ from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.runtime.gathering import GATHER_MS
 
 PRIORITIES = 10
-WAVE_TURN = 50  # jobs in one turn of a wave
+WAVE_TURN = 50  # jobs that fire from one second's wave before the next wave gets a turn
 # If more jittered jobs than this are due in one second, they are "gathered": they fire in batches,
 # at multiples of GATHER_MS.
 GATHER_ABOVE = 200
@@ -32,9 +32,10 @@ class _Wave:
     def __init__(self) -> None:
         self.count = 0
         self._lanes: dict[str, dict[int, deque[str]]] = {}  # by namespace and priority
-        self._first: deque[dict[int, deque[str]]] = deque()  # lanes of namespaces yet to fire
+        # The lanes of each namespace that has not fired a job yet. These namespaces go first.
+        self._first: deque[dict[int, deque[str]]] = deque()
         self._turns: list[deque[deque[str]]] = [deque() for _ in range(PRIORITIES)]
-        self._top = 0  # no higher priority has a lane in its rotation
+        self._top = 0  # the highest priority that may still have a lane in `_turns`
 
     def add(self, name: str, namespace: str, priority: int) -> None:
         lanes = self._lanes.get(namespace)
@@ -42,7 +43,7 @@ class _Wave:
             lanes = self._lanes[namespace] = {}
             self._first.append(lanes)
         lane = lanes.get(priority)
-        if not lane:  # an empty lane may have left the rotation
+        if not lane:  # an empty lane may be gone from `_turns`, so start a new one
             lane = lanes[priority] = deque()
             self._turns[priority].append(lane)
             self._top = max(self._top, priority)
@@ -82,8 +83,12 @@ class FiringOrder:
         self._future: list[int] = []  # heap of the seconds whose waves have not begun
         self._rotation: deque[int] = deque()  # seconds whose waves have begun
         self._turn_left = WAVE_TURN
-        self._jittered: list[tuple[int, str, str, int]] = []  # heap; they join a wave when due
-        self._jittered_counts: dict[int, int] = {}  # by second, including those that have left
+        # Jobs that are due between whole seconds, as a heap of (due time, name, namespace,
+        # priority). Each joins a wave when it is due.
+        self._jittered: list[tuple[int, str, str, int]] = []
+        # How many jobs were added to `_jittered` for each second, including those already taken
+        # out.
+        self._jittered_counts: dict[int, int] = {}
         self.gathers_until_ms = 0
 
     def due_count(self) -> int:

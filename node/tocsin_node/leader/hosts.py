@@ -21,9 +21,11 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 GRACE_MS = 5_000  # a host is absent after this long without a session; allows for elections
-PAUSE_MS = 50  # minimum sleep after a pass, so that a burst of changes needs only one more
+PAUSE_MS = 50  # minimum sleep between passes, so that one pass handles a burst of changes
 BATCH_MAX = 250
-REJOINS_MAX = 20  # per pass; all refused workers compete for the same room
+# Most workers per pass that are told to reconnect once a full roster has room, as they all compete
+# for that room.
+REJOINS_MAX = 20
 
 log = logging.getLogger(__name__)
 
@@ -42,10 +44,10 @@ _COVERED = _End("coalesced: the next run on this host covers it", hand_over=True
 
 
 class Hosts(LeaderLoop):
-    """The hosts of one replica while its node leads.
+    """Marks hosts as absent, and ends the `each_host` child runs that must not wait any longer.
 
     Attributes:
-        next_ms: when the last pass expected something to be due (UTC milliseconds).
+        next_ms: the next deadline that the last pass found (UTC milliseconds).
     """
 
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
@@ -101,7 +103,7 @@ class Hosts(LeaderLoop):
             session.stream.redirect()
 
     def _check_sessions(self) -> None:
-        """Makes each worker reconnect and rejoin if the roster lacks its host as present."""
+        """Makes a worker reconnect, and so rejoin, unless the roster lists its host as present."""
         roster = self._replica.state.roster.hosts
         for key, sessions in list(self._sessions.by_host.items()):
             host = roster.get(key)
@@ -164,7 +166,7 @@ class Hosts(LeaderLoop):
         """Yields the children of one job on one host that must end now, and how each ends."""
         now_ms = self._replica.clock.now_ms()
         lane.sort(key=lambda run: (run.nominal_time_ms or 0, run.create_index, run.name))
-        queued = []  # scheduled, due and never started
+        queued = []  # the scheduled runs that are due and have never started
         for run in lane:
             if holds.is_held(self._replica.state, run):
                 continue  # the overlap policy applies to it after the resume

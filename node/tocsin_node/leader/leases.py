@@ -40,21 +40,21 @@ from tocsin_node.runtime.tasks import spawn
 
 UNCONFIRMED_MS = 2_000  # time that a worker has to acknowledge a grant
 UNREAD_MS = 400  # for this long after a worker's last frame, more may be waiting to be read
-RENEWAL_GRACE_MS = 30_000  # after a cancel request or the attempt timeout
-STALL_MS = 500  # most lease time that counts between two clock readings
+RENEWAL_GRACE_MS = 30_000  # renewals stop this long after a cancel request or attempt timeout
+STALL_MS = 500  # a longer gap between clock readings is a freeze, and counts as only this long
 PULSE_MS = 250  # longest sleep while leases exist, so that a longer gap means a freeze
 CONFIRM_TIMEOUT_S = 2.0  # for one round of leadership confirmation
 CHECKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
 USED_STEPS = 6  # a silent lease's elapsed time is logged in this many steps per duration
-USED_STEP_MS_MIN = 1_500  # a live worker sends a heartbeat at least once a second
-USED_STEP_MS_MAX = 5_000  # bounds the elapsed time that a leader change forgets
+USED_STEP_MS_MIN = 1_500  # shortest step; longer than the 1 s between a live worker's heartbeats
+USED_STEP_MS_MAX = 5_000  # longest step; a leader change forgets at most this much elapsed time
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class _Live:
-    """An individually tracked lease. Times are in lease time."""
+    """A lease with its own deadline. Times are on the `LeaseTime` clock."""
 
     token: int
     instance_id: str
@@ -71,7 +71,7 @@ class _Live:
 
 @dataclass(slots=True)
 class _Grant:
-    """Shared tracking for the leases granted by one log entry. Times are in lease time."""
+    """The shared deadline of the leases granted by one log entry, on the `LeaseTime` clock."""
 
     # Acknowledgement deadline. Leases that are not in `_live` are listed in the agenda under this
     # time, so it must not change.
@@ -147,10 +147,12 @@ class Leases(LeaderLoop):
         self._no_expiry_until_ms = 0  # nothing expires before this instant of lease time
         self._live: dict[str, _Live] = {}  # individually tracked leases, by run
         self._granted: dict[int, _Grant] = {}  # recent grants by token, until checked
-        self._heard_ms: dict[str, int] = {}  # last frame by instance id, while grants are pending
+        # By instance id, when a frame was last read. Updated only while `_granted` has entries.
+        self._heard_ms: dict[str, int] = {}
         self._inherited: dict[str, int] = {}  # token by run, for leases of earlier terms
         self._agenda = _Agenda()
-        self._renewed: dict[str, int] = {}  # token by run; renewals to log before the reply
+        # Tokens, by run, of renewals that must be in the Raft log before the worker gets its reply.
+        self._renewed: dict[str, int] = {}
         self._renewals: asyncio.Future[None] | None = None  # the proposal of renewals in flight
         self._round: asyncio.Future[None] | None = None  # the leadership check in flight
         self._next_round: asyncio.Future[None] | None = None
@@ -515,7 +517,7 @@ class Leases(LeaderLoop):
                 self._live.pop(run.name, None)
 
     def _follow(self, names: Sequence[str], *, cancelled: bool) -> None:
-        """Follows a change to runs that were leased by an earlier entry."""
+        """Tracks leases that an earlier entry granted, and notes any cancel request for them."""
         for name in names:
             live = self._find(name)
             if live is None:

@@ -62,7 +62,7 @@ class LeaderLoop(ABC):
         self._wake.set()
 
     def _on_changes(self, changes: Changes) -> None:  # noqa: B027 -- optional hook
-        """Follows an applied entry, if the loop has subscribed to the replica."""
+        """Called with the changes of each applied entry, if the loop subscribes to the replica."""
 
     @abstractmethod
     async def _pass(self) -> None:

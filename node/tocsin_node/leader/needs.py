@@ -21,12 +21,14 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 STEP_RUNS = 250  # runs released or failed by one log entry
-STEP_GROUPS = 50  # groups per entry; each is checked against its upstream jobs' runs
+# Most groups of runs, each with the same needed times, that one entry releases. Each group is
+# checked against the runs of its upstream jobs.
+STEP_GROUPS = 50
 REST_FACTOR = 4  # after a check that found nothing, sleep this many times its duration
 
 
 class Needs(LeaderLoop):
-    """The runs that wait for their needs, while this node leads."""
+    """Releases or fails the runs that wait for upstream jobs, while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("needs")
@@ -38,9 +40,11 @@ class Needs(LeaderLoop):
         self._inherited: Iterator[str] | None = None
         self._to_check: dict[str, None] = {}  # runs whose needs must be checked
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
-        self._groups: dict[str, dict[Question, set[str]]] = {}  # by upstream job
-        self._parked: dict[str, tuple[int, list[Question]]] = {}  # by run, with its timeout
-        self._timeouts: list[tuple[int, str]] = []  # heap; may hold outdated items
+        # Names of waiting runs, by upstream job and then by what they need from it.
+        self._groups: dict[str, dict[Question, set[str]]] = {}
+        # For each run with unmet needs: when it times out, and what it still waits for.
+        self._parked: dict[str, tuple[int, list[Question]]] = {}
+        self._timeouts: list[tuple[int, str]] = []  # heap of (time, run); some may be outdated
 
     def _on_start(self) -> None:
         self._inherited = iter(list(self._replica.state.waiting))

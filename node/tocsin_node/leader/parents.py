@@ -19,11 +19,12 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-COMMAND_COST = 5  # cost of one command, counted in children
+COMMAND_COST = 5  # each command counts as this many children towards a batch's size
 
-STARTS_MAX = parents.STEP // COMMAND_COST  # in one batch
+STARTS_MAX = parents.STEP // COMMAND_COST  # most parents that one batch can start
 
-# The parents' job version, and the log index of the hold that they are exempt from, or 0.
+# The key of a group of waiting parents: their job's version, and the log index of the job's pause
+# if that pause does not hold them back (otherwise 0).
 _Group = tuple[int, int]
 _Item = tuple[int, int, str]  # a time, a sequence number and a run
 
@@ -105,8 +106,8 @@ class Parents(LeaderLoop):
             self._waiting.add(self._replica.state, run, self._replica.clock.now_ms())
         else:
             self._waiting.remove(run.name)
-        # A child that waits for a retry no longer runs, so a triggered run may start before its
-        # parent.
+        # Recheck the job's waiting parents. While a child waits for a retry it is not running, so a
+        # triggered run may start ahead of that child's parent.
         if run.job in self._waiting.by_job:
             self._changed[run.job] = None
 
@@ -142,10 +143,11 @@ class Parents(LeaderLoop):
             self._changed.update(dict.fromkeys(due))
 
     def _candidates(self) -> Iterator[tuple[str, int] | None]:
-        """Yields parents to advance, with their step's size; those to start come first.
+        """Yields each parent to advance, with the number of children that its step affects.
 
-        It yields None between them, so that the caller can pause. A yielded parent moves to the end
-        of its table, and stays there until a later pass finds nothing to do for it.
+        Parents that can start come first. None is yielded in between, so that the caller can pause.
+        A yielded parent (or its job) moves to the end of `_stepping` (or `_changed`), and stays
+        there until a later pass finds nothing to do for it.
         """
         state = self._replica.state
         for job in list(self._crowded):
@@ -166,7 +168,8 @@ class Parents(LeaderLoop):
                 continue
             size = parents.step_size(state, run)
             if size or not (run.cancel_requested or family.created == family.count):
-                self._stepping[name] = None  # with size 0, it waits for room
+                # Keep it, even if there is no room for its next step yet.
+                self._stepping[name] = None
             yield (name, size) if size else None
 
     def _startable(self, job: str) -> Iterator[tuple[str, int] | None]:

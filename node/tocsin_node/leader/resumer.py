@@ -13,11 +13,11 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-SCAN_STEP = 500  # names
+SCAN_STEP = 500  # job or run names scanned at a time
 
 
 class Resumer(LeaderLoop):
-    """Passes `loops` every job and unfinished run of a namespace that resumes or arrives."""
+    """Passes `loops` the jobs and unfinished runs of a namespace once a move stops halting it."""
 
     def __init__(self, replica: Replica, loops: Sequence[LeaderLoop]) -> None:
         super().__init__("resumer")

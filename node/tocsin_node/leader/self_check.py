@@ -30,7 +30,7 @@ _Suspect = tuple[str, Hashable]  # a name, and a value that changes when the rec
 
 
 class SelfCheck(LeaderLoop):
-    """Compares the state with what the other loops of one term are doing."""
+    """Raises an alarm if the leader overlooks an overdue lease, a waiting run or a due job."""
 
     def __init__(
         self, replica: Replica, leases: Leases, dispatcher: Dispatcher, ticker: Ticker
@@ -40,7 +40,9 @@ class SelfCheck(LeaderLoop):
         self._leases = leases
         self._dispatcher = dispatcher
         self._ticker = ticker
-        self._passes: dict[str, dict[_Suspect, int]] = {}  # by problem, the oldest suspect first
+        # For each problem, how many passes in a row have suspected each record, highest count
+        # first.
+        self._passes: dict[str, dict[_Suspect, int]] = {}
         replica.alarms.add("overlooked", self._alarms, leader_only=True)
 
     def _on_stop(self) -> None:

@@ -33,7 +33,7 @@ class Deadlines(LeaderLoop):
     def __init__(self, replica: Replica) -> None:
         super().__init__("deadlines")
         self._replica = replica
-        self._due: list[tuple[int, str]] = []  # heap; may hold runs that have started
+        self._due: list[tuple[int, str]] = []  # heap of (deadline, run); some may have started
         self._inherited: Iterator[str] | None = None  # waiting runs from earlier terms
         self._ending: set[str] = set()  # runs with a `Lapse` in flight; never iterated
         replica.subscribe(self._on_changes)

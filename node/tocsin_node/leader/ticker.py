@@ -34,9 +34,10 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
+BATCH_MAX = 250  # most decisions per batch; applying one blocks every node's event loop
 BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
-READ_AHEAD_MS = 10_000  # time enough to order a herd of a million before it is due
+# How far ahead jobs are read. It leaves time to sort a million jobs that are due at once.
+READ_AHEAD_MS = 10_000
 READ_STEP = 500  # jobs read between two checks of the time slice
 SKIPS_MAX = 500  # outdated names and unplannable jobs that one pass goes through
 NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
@@ -71,13 +72,15 @@ class Ticker(LeaderLoop):
         self._proposer = proposer or replica
         self._may_plan_zones = may_plan_zones
         self._order = FiringOrder(replica.state.access.capped_priority)
-        self._horizon_ms = 0  # jobs due before this instant are in the order, or being read
+        self._horizon_ms = 0  # jobs due before this instant are in `_order`, or being read into it
         self._reading: Iterator[list[Job]] | None = None
-        self._read_ms = 0  # the horizon of the last read that has finished
+        self._read_ms = 0  # the jobs due before this instant have all been read into `_order`
         self._read_began_ms = 0
         self._in_flight: set[str] = set()  # jobs with a proposal in flight; never iterated
-        self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
-        self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
+        # Jobs whose planning failed. They are skipped until they change or are retried.
+        self._unplannable: dict[str, Job] = {}
+        # When to retry each unplannable job, on the monotonic clock, earliest first.
+        self._replan_ms: dict[str, int] = {}
         self._tzdata_warned = False  # the warning about old tzdata was logged in this term
         self._full = False  # the cluster's limit of pending runs is reached
         self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
@@ -121,7 +124,7 @@ class Ticker(LeaderLoop):
             self._wake.set()
 
     def _enqueue(self, names: Iterable[str]) -> None:
-        """Adds those jobs to the order that are due before the horizon. Reading finds the rest."""
+        """Queues the named jobs that are due before `_horizon_ms`. `_read` finds later ones."""
         horizon_ms = self._horizon_ms
         jobs = [
             job
@@ -159,7 +162,7 @@ class Ticker(LeaderLoop):
             await asyncio.sleep(0)
 
     async def _next_steps(self, most: int) -> list[Step]:
-        """Plans up to `most` decisions at once, because larger sets form larger groups."""
+        """Plans up to `most` decisions together, so that more jobs can share a `Fires` command."""
         now_ms = self._replica.clock.now_ms()
         self._release_retries()
         self._read(now_ms)
@@ -202,7 +205,8 @@ class Ticker(LeaderLoop):
         """Decides the next jobs of the order, yielding to the rest of the node between slices."""
         jobs, clock, pop = self._replica.state.jobs, self._replica.clock, self._order.pop
         in_flight, left_alone, moves = self._in_flight, self._unplannable, self._replica.state.moves
-        groups: dict[int, tuple[planner.Answer, list[Job]]] = {}  # by the identity of the answer
+        # Jobs that got the same answer from the planner, by the `id()` of that answer.
+        groups: dict[int, tuple[planner.Answer, list[Job]]] = {}
         steps: list[Step] = []
         count = 0
         time_slice, now_ms = TimeSlice(clock), clock.now_ms()
@@ -245,7 +249,7 @@ class Ticker(LeaderLoop):
         return steps
 
     def _may_use_cache(self) -> bool:
-        """Whether what was decided for one job holds for all with the same schedules."""
+        """Whether the planner's answer for one job may be reused for jobs with equal schedules."""
         return not (self._unplannable or self._replica.state.wide_active) and self._may_plan_zones()
 
     def _decide(self, job: Job, now_ms: int) -> planner.Answer | ReplanJob | ReplanZones | None:

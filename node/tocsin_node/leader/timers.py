@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 
 class TimerLoop(LeaderLoop):
-    """Acts on `state.timers` while its node leads."""
+    """Proposes the command for each record in `state.timers` that is due, while this node leads."""
 
     def __init__(self, replica: Replica, *, may_plan_zones: Callable[[], bool]) -> None:
         super().__init__("timers")

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 class Upgrade(LeaderLoop):
-    """Enables the newest schema and, if configured, authentication. Exits if both are in use."""
+    """Enables the newest schema and, if configured, authentication, unless both are enabled."""
 
     def __init__(self, replica: Replica, *, schema: int = SCHEMA) -> None:
         super().__init__("upgrade")

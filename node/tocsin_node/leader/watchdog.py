@@ -29,7 +29,7 @@ class Watchdog(LeaderLoop):
     def __init__(self, replica: Replica) -> None:
         super().__init__("watchdog")
         self._replica = replica
-        self._alerted: dict[str, None] = {}  # jobs whose alert has not been logged as over
+        self._alerted: dict[str, None] = {}  # alerted jobs whose recovery is not logged yet
         self._dropped: dict[str, int] = {}  # dropped events by subscription, as last logged
         self._halted_count = 0
         replica.subscribe(self._on_changes)

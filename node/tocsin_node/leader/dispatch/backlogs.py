@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Backlogs:
-    """Tracks which sessions of this term were last sent a backlog report.
+    """Tells each worker that serves several shards whether runs wait for it (a "backlog").
 
     Args:
         wake: makes the dispatcher call `note` and `report`.
@@ -62,7 +62,7 @@ class Backlogs:
         self._offers.update(dict.fromkeys(candidates))
 
     def report(self, ready: ReadyOrder) -> None:
-        """Reports backlogs that began or ended. Called after the dispatcher has used its credit."""
+        """Reports backlogs that began or ended. Call it after picking runs for the free slots."""
 
         @functools.cache
         def has_runs(offer: Offer) -> bool:

@@ -28,7 +28,8 @@ class Capacity:
         # Grants in flight by scope. For a job, only grants of runs that allow overlap are counted.
         self._reserved: dict[Scope, int] = {}
         self._granting: set[str] = set()  # jobs with a grant in flight
-        self._refills: list[tuple[int, Scope]] = []  # heap of when empty buckets admit a run again
+        # Heap of (time, scope): when a queue or namespace at its rate limit may start a run again.
+        self._refills: list[tuple[int, Scope]] = []
         self._refill_times: dict[Scope, int] = {}
 
     def has_limits(self, scope: Scope) -> bool:
@@ -67,11 +68,16 @@ class Capacity:
             yield scope
 
     def blocker(self, ticket: Ticket) -> Scope | None:
-        """The scope to wait in if a job, hold, move, key or access rule blocks a run; or None."""
+        """Returns the scope that a blocked run must wait in, or None if nothing blocks the run.
+
+        A run can be blocked by its job, its concurrency key, a pause, an access rule, or the move
+        of its namespace to another shard.
+        """
         state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
         assert own is not None, "only a run that exists can be blocked"
         if state.moves.halted and ticket.namespace in state.moves.halted:
-            return QUEUE, f"{ticket.namespace}/"  # the resumer places its runs again
+            # The namespace is moving. `Resumer` requeues its runs when the move no longer stops it.
+            return QUEUE, f"{ticket.namespace}/"
         if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
         if state.pauses and holds.is_held(state, state.runs[ticket.run]):
@@ -104,7 +110,8 @@ class Capacity:
         if child.host and (
             rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
         ):
-            # A retry must not queue behind a child that waits for it.
+            # A retry waits in the other scope. In `lanes` it could be stuck behind a pending child
+            # that is itself waiting for the retry.
             return lanes if run.state is RunState.PENDING else children
         if state.runs[child.parent].stage.cancel_requested or job in state.tombstones:
             return children
@@ -126,7 +133,7 @@ class Capacity:
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED
 
     def key_has_room(self, key: Scope) -> bool:
-        """Whether a concurrency key that a current definition names admits one more run."""
+        """Whether a key admits one more run, under the lowest limit that any job sets for it."""
         state = self._replica.state
         most = min(state.key_limits.get(key, ()), default=0)
         return state.held_in(key) + self._reserved.get(key, 0) < most

@@ -60,12 +60,15 @@ class Dispatcher(LeaderLoop):
         self._replica = replica
         self._leases = leases
         self._placement = Placement(replica)
-        self._assigning = SharedSlice(replica.clock)  # one entry can hold grants to thousands
+        # Spreads out the sending of assignments, as one entry can grant runs to thousands of
+        # workers.
+        self._assigning = SharedSlice(replica.clock)
         self.holders = Holders(replica)
         self.progress = self.holders.progress
         self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
-        self._inherited: Iterator[str] | None = None  # runs of earlier terms, until all are placed
-        self.upcoming: Callable[[], int] = lambda: 0  # due jobs that have not fired yet
+        # Runs that existed when this term began and have yet to be loaded; None once all are.
+        self._inherited: Iterator[str] | None = None
+        self.upcoming: Callable[[], int] = lambda: 0  # counts due jobs that have yet to fire
         self.begun_ms = 0  # start of this term, on the monotonic clock
         replica.subscribe(self._on_changes)
 
@@ -152,7 +155,8 @@ class Dispatcher(LeaderLoop):
         if self._inherited is not None:
             await time_slice.run(map(self._inherit, self._inherited))
             self._inherited = None
-            placement.recheck_all()  # a lease may have ended before its holder was known
+            # Recheck blocked runs: the end of a lease that was not loaded yet did not unblock them.
+            placement.recheck_all()
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
             backlogs = self.sessions.backlogs
@@ -165,7 +169,7 @@ class Dispatcher(LeaderLoop):
             if placement.has_work():
                 await time_slice.pause()
                 return
-        await time_slice.pause_if_expired()  # a wait that is already woken does not yield
+        await time_slice.pause_if_expired()  # `wait` does not yield if `_wake` is set
         await self._wake.wait(self._sleep_ms())
 
     def _sleep_ms(self) -> int | None:
@@ -243,7 +247,8 @@ class Dispatcher(LeaderLoop):
             return []
         batches = self._placement.pick_ahead(self.sessions, _runs_of(making))
         if self.permit_time_ms is not None:
-            self._wake.set()  # the search may have parked runs until a refill
+            # Runs may now be waiting for a rate limit, so the loop must recompute its sleep.
+            self._wake.set()
         return batches
 
     def _settle(self, placement: Placement, batches: Iterable[Batch]) -> None:

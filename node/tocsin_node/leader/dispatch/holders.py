@@ -10,19 +10,21 @@ from tocsin_node.replica import Replica
 
 
 class Holders:
-    """The holder of each leased run.
+    """Tracks which worker process holds each leased run.
 
     Attributes:
-        progress: of leased runs, from 0 to 1, as their workers last reported it.
+        progress: each leased run's progress from 0 to 1, as its worker last reported it.
     """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.progress: dict[str, float] = {}
-        # By instance id and run. The definition is kept because an ended run may be gone at once.
+        # The definition of each leased run, by the holder's instance id and the run's name. It is
+        # kept because a run may leave the state as soon as it ends.
         self._held: dict[str, dict[str, JobSpec]] = {}
         self._holder_of: dict[str, str] = {}  # instance id by run
-        self._cancelled: dict[str, int] = {}  # token by run, of cancellations that were sent
+        # By run, the token of the lease whose worker has been sent a cancellation.
+        self._cancelled: dict[str, int] = {}
 
     def clear(self) -> None:
         for table in (self.progress, self._held, self._holder_of, self._cancelled):
@@ -54,7 +56,7 @@ class Holders:
         self._held.setdefault(instance_id, {}).update({name: runs[name].template for name in names})
 
     def remove(self, names: Sequence[str]) -> dict[str, dict[str, JobSpec]]:
-        """Forgets those of the runs that were held, and returns them by instance id."""
+        """Forgets the holders of these runs. Returns the definitions by instance id and run."""
         ended: dict[str, dict[str, JobSpec]] = {}
         for name in filter(self._holder_of.__contains__, names):
             instance_id = self._holder_of.pop(name)

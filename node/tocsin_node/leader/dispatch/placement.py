@@ -46,11 +46,13 @@ from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
 BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
 SESSION_SHARE = 64  # one turn fills 1/64 of a session's free slots, and at least one
-# With this many ready runs there is enough for every worker, and longer turns save frames.
+# With this many ready runs there is enough for every worker, so each gets more runs at a time,
+# which needs fewer frames.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
 BACKLOG_TURN_RUNS = 20  # minimum runs in a namespace's or session's turn under backlog
-# With many workers, frames fill each turn of the event loop, so `pick` gets a longer time slice.
+# `pick` gets a longer time slice when there are many workers (1 ms for this many sessions), because
+# their frames take up most of each event loop iteration.
 SESSIONS_PER_MS = 10
 
 
@@ -61,7 +63,7 @@ class Batch:
     session: Session
     tickets: list[Ticket] = field(default_factory=list)
     reserved: dict[Scope, int] = field(default_factory=dict)
-    size_bytes: int = 0  # of payloads and checkpoints
+    size_bytes: int = 0  # total size of the runs' payloads and checkpoints
 
     def count(self, runs: int, size_bytes: int) -> None:
         """Counts added tickets against the session's room."""
@@ -71,7 +73,7 @@ class Batch:
 
 
 class Placement:
-    """The waiting runs of one term."""
+    """Tracks whether each waiting run is ready, delayed or blocked, during one leader term."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -79,14 +81,20 @@ class Placement:
         self.ready = ReadyOrder(self.capacity.room, self.capacity.has_limits)
         self._tickets: dict[str, Ticket] = {}  # by run
         self._numbers = itertools.count(1)
-        self._delayed: list[tuple[int, Ticket]] = []  # heap by time
-        # Heaps by rank. One per pool, so that a run without a free worker holds up no other.
+        self._delayed: list[tuple[int, Ticket]] = []  # heap of (end of the delay, ticket)
+        # Blocked runs, by the scope that blocks them, in heaps ordered by `Ticket.rank`. Each pool
+        # has its own heap, so that a run without a free worker does not hold up runs for other
+        # workers.
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
-        # by job, its `passed_scope` keys in `_blocked`
+        # By job, the scopes in `_blocked` where its children wait for a triggered run that started
+        # ahead of their parent (see `passed_scope`).
         self._passed: dict[str, dict[Scope, None]] = {}
         self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
-        self._reopening: dict[Scope, int] = {}  # skipped scopes that may have room; see `_reopen`
-        self._interrupted: set[Offer] = set()  # offers whose last search ran out of skips or time
+        # Queues and namespaces that were full and may have room again, each with the number of
+        # ready queues that `_reopen` last reopened for it.
+        self._reopening: dict[Scope, int] = {}
+        # offers whose last search hit the skip or time limit
+        self._interrupted: set[Offer] = set()
         self._regrouping = False
         self._caps: dict[str, int] = {}  # priority cap, by namespace
         self._recapped: set[str] = set()  # namespaces whose tickets have outdated priorities
@@ -121,7 +129,7 @@ class Placement:
                     continue
                 self._withdraw(tickets[name])
             if run.template.fan_out is not None and origin.child is None:
-                tickets.pop(name, None)  # see leader/parents.py
+                tickets.pop(name, None)  # a parent needs no worker; leader/parents.py starts it
                 continue
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
@@ -138,7 +146,8 @@ class Placement:
             elif spec.start_deadline_ms is not None and rules.past_deadline(
                 state, run, now_ms=now_ms
             ):
-                # It is about to be cancelled, unless it comes to cover a later occurrence.
+                # The run has missed its start deadline and will be cancelled, unless a later
+                # occurrence is merged into it first.
                 self._delay(ticket, now_ms + SLEEP_MS_MAX)
             elif (scope := blocker(ticket)) is not None:
                 self._block(ticket, scope)
@@ -188,7 +197,7 @@ class Placement:
             self._recheck(changes.gates)
             self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
             self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
-            self.recheck_all()  # a queue may have been granted to a namespace
+            self.recheck_all()  # a namespace may have been allowed to use a queue
         for parent in changes.state.families.ended:
             self._free(parent.job, parent.template)
         for name in changes.edited if self._blocked else ():
@@ -396,10 +405,10 @@ class Placement:
     def pick_ahead(
         self, sessions: Sessions, expected: Iterable[tuple[str, str, bytes | None]]
     ) -> list[Batch]:
-        """Chooses sessions for runs that are about to be created, never passing a ready run.
+        """Chooses sessions for runs that are about to be created, unless ready runs come first.
 
         Args:
-            expected: the job, name and own payload of each run.
+            expected: each run's job, name and payload (None if it uses the job's payload).
         """
         if self.ready.outdated or self._regrouping:
             return []
@@ -424,7 +433,8 @@ class Placement:
                 for scope in filter(self.capacity.has_limits, scopes):
                     self.capacity.reserve(scope, 1, batch.reserved)
                 batch.count(1, len(payload))
-                # Under load a turn fills half of the session's room, which saves frames.
+                # Under load, a session keeps its turn until this batch has taken half of its free
+                # slots, so that fewer frames are sent.
                 if not gathers or len(batch.tickets) >= session.free():
                     sessions.end_turn(session)
             if time_slice.expired():
@@ -444,7 +454,7 @@ class Placement:
         return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
 
     def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
-        """The least loaded session with room that serves a definition, if no run waits for it."""
+        """The least loaded session that can take a run of `spec`; None if ready runs await it."""
         ready = self.ready
         offers = ready.pool_of(spec).offers
         free = [(found, offer) for offer in offers if (found := sessions.least_loaded(offer))]

@@ -28,14 +28,16 @@ from tocsin_node.core.model import JobSpec, Scope, ScopeKind
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.leader.dispatch.features import Features
 
-AGING_MS = 60_000  # waiting that is worth one priority level
+AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
 SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it yields
-GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs are ready
-# When a namespace's turn ends, one heap key per ready queue of that namespace becomes outdated.
-# Turns are made long enough that this costs about this many key corrections per run.
+# heaps are rebuilt when withdrawn tickets exceed ready ones by this many
+GARBAGE_MIN = 10_000
+# When a namespace's turn ends, each of its ready queues must be moved within a heap. Turns are made
+# long enough that this costs about this many moves per dispatched run.
 CORRECTIONS_PER_RUN = 4
 SEQUENCE_MIN = 8  # heap size from which in-order tickets go to `ReadyQueue.sequence`
-FIRST_TURNS = 2**24  # turn numbers that are reserved for the first turns of namespaces
+# Turn numbers below this are for each namespace's first turn, so that it precedes all later turns.
+FIRST_TURNS = 2**24
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
@@ -43,9 +45,9 @@ Key = tuple[str, str, Features]  # queue, handler, required features
 
 
 class Place(enum.Enum):
-    READY = enum.auto()  # also while its queue or namespace is paused or at a limit
-    DELAYED = enum.auto()  # until a known time
-    BLOCKED = enum.auto()  # by its job or concurrency key
+    READY = enum.auto()  # may be granted, once its queue and namespace are unpaused and have room
+    DELAYED = enum.auto()  # may not start before a known time
+    BLOCKED = enum.auto()  # held back by a rule, such as its job's or concurrency key's limit
     GRANTING = enum.auto()  # its grant has been proposed
     NOWHERE = enum.auto()
 
@@ -61,11 +63,12 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     run: str
     job: str
     namespace: str
-    spec: JobSpec  # may lack its payload
-    priority: int  # after the cap of its namespace
-    size_bytes: int = 0  # of the payload and the checkpoint
-    job_runs: RunIndex | None = None  # None for a run that is granted as it is created
-    features: Features = ()  # required of its worker
+    spec: JobSpec  # the run's definition, possibly without the payload
+    priority: int  # the job's priority, limited to the namespace's `max_priority`
+    size_bytes: int = 0  # size of the run's payload and checkpoint
+    # The index of its job's runs; None if the run is granted in the entry that creates it.
+    job_runs: RunIndex | None = None
+    features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
 
     def rank(self) -> int:
@@ -81,10 +84,12 @@ class Offer:
     # By priority, heaps of (turn, due time, ticket number, item id, level).
     heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
     item_ids: dict[_Level, int] = field(default_factory=dict)  # id of each level's valid heap item
-    notified: dict[_Level, None] = field(default_factory=dict)  # levels that need a new item
+    # Levels whose first run may have changed. The next search pushes them onto `heaps` again.
+    notified: dict[_Level, None] = field(default_factory=dict)
 
 
-# Identifies a pool: its offers, its queue if that has limits, and its key if no offer serves it.
+# Identifies a pool, a group of runs that the same workers can take. It holds the offers that serve
+# the runs, their queue if that has limits, and their `Key` if no offer serves them.
 _Signature = tuple[frozenset[Offer], Scope | None, Key | None]
 
 
@@ -104,7 +109,7 @@ class Pool:
 class _Level:
     priority: int
     limited_queue: Scope | None
-    watchers: list[Offer]  # offers not notified since they last read this level
+    watchers: list[Offer]  # the offers to notify when this level gets a new first run
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
     # Heap of the ready queues, except those that are "parked" because their namespace has no room.
     turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)
@@ -118,14 +123,15 @@ class _Turn:
     number: int
     taken: int = 0  # runs dispatched in the current turn
     queue_count: int = 0
-    room: int = 0  # the namespace's room, when a search last found one of its queues
+    room: int = 0  # how many more runs the namespace could start, as of the last search
 
 
 class ReadyQueue(msgspec.Struct, eq=False):
     level: _Level
     turn: _Turn
     tickets: list[Ticket]  # a heap
-    # Most tickets arrive in order. Of these, only the first is also in the heap, which stays small.
+    # Tickets that arrived in sorted order, as most do. Only the first of them is also in `tickets`,
+    # which keeps that heap small.
     sequence: deque[Ticket] | None = None
 
     def pop(self) -> Ticket:
@@ -166,15 +172,18 @@ class ReadyOrder:
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
-        self._parked_levels: dict[Scope, dict[_Level, None]] = {}  # by queue
+        # Levels that are skipped because their queue is paused or at a limit, by that queue.
+        self._parked_levels: dict[Scope, dict[_Level, None]] = {}
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
         self._numbers = itertools.count(FIRST_TURNS)
         self._first_turns = itertools.count(1)  # a namespace's first turn precedes any second one
         self._due_counts: Counter[int] = Counter()  # ready runs by due time
         self._count = 0
         self._garbage = 0  # withdrawn tickets that are still stored
-        self._widest = 0  # most ready queues of one `_Turn` since the order was last empty
-        self._leading = 0, 0  # last search's winning priority, and the runner-up's rank
+        # The most ready queues that one namespace has had at one priority since no run was ready.
+        self._widest = 0
+        # The priority that the last search chose, and the best `Ticket.rank` of any other priority.
+        self._leading = 0, 0
 
     def __len__(self) -> int:
         return self._count
@@ -344,7 +353,7 @@ class ReadyOrder:
         parked = self._parked_queues.get(scope, [])
         for _ in range(min(most, len(parked))):
             queue = heappop(parked)[2]
-            if queue.tickets:  # otherwise its pool was dissolved
+            if queue.tickets:  # empty if `regroup` has moved its tickets elsewhere
                 heappush(queue.level.turns, (queue.turn.number, queue))
                 if queue.level.turns[0][1] is queue:
                     self._notify(queue.level)
@@ -387,7 +396,7 @@ class ReadyOrder:
         return max(least, self._widest // CORRECTIONS_PER_RUN)
 
     def charge(self, queue: ReadyQueue, count: int, turn_length: int) -> None:
-        """Counts dispatched runs against their namespace's turn."""
+        """Adds dispatched runs to their namespace's turn, and ends the turn at `turn_length`."""
         turn = queue.turn
         turn.taken += count
         if turn.taken >= turn_length:

@@ -24,11 +24,12 @@ from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.leases import Leases
 
 ASKED_MAX = 1_000  # most unanswered drain requests that are remembered
-FRAME_BYTES_MAX = 1024 * 1024  # payloads in one frame of assignments
+FRAME_BYTES_MAX = 1024 * 1024  # assignments with more payload bytes are split into frames
 SUMMARY_EVENT_BYTES = 2_048
 DEFAULTS_BYTES = 16 * 1024  # the most that the defaults of a job's parameters can take
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes gets no runs
-# Offers are kept after their last worker leaves, so that a reconnect does not regroup ready runs.
+# Most offers (sets of queues, handlers and features) that are kept after their last worker leaves.
+# Keeping one means that a reconnect does not have to regroup the ready runs.
 UNUSED_OFFERS_MAX = 64
 
 Assigned = tuple[Run, JobSpec, bytes]  # run, definition without its payload, payload
@@ -47,7 +48,7 @@ class WorkerStream(Protocol):
         """Asks the worker to finish its runs and exit, within the deadline if there is one."""
 
     def report_backlog(self, *, ready: bool) -> None:
-        """Tells a worker that also serves other shards whether runs wait for it here."""
+        """Tells a worker that serves several shards whether this shard has ready runs for it."""
 
     def backlog_bytes(self) -> int:
         """Payload bytes that wait to be sent."""
@@ -73,9 +74,10 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
-    refused_join: JoinHost | None = None  # set if the roster had no room; `host` is then empty
+    # The request to add its host, if the roster was too full to accept it. `host` is then empty.
+    refused_join: JoinHost | None = None
     reads_shards: bool = False  # if False, the worker serves only the shard that it is connected to
-    has_backlog: bool = False  # as last reported to its worker
+    has_backlog: bool = False  # whether its worker was last told that ready runs wait for it
     last_heartbeat_time_ms: int = 0
     draining: bool = False
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
@@ -84,10 +86,12 @@ class Session:
     granting: int = 0
     granting_bytes: int = 0
     seq: int = 0  # sequence number of the last `Assignments` frame
-    unseen: deque[tuple[int, int, int]] = field(default_factory=deque)  # (seq, items, token)
+    # The `Assignments` frames that the worker has not acknowledged yet, oldest first, as (sequence
+    # number, number of runs, fencing token).
+    unseen: deque[tuple[int, int, int]] = field(default_factory=deque)
     unseen_items: int = 0
-    turn: int = 0  # turn number of its last assignment
-    offer: Offer | None = None  # None unless attached
+    turn: int = 0  # round-robin position: of equally loaded sessions, the lowest gets runs next
+    offer: Offer | None = None  # its queues, handlers and features; None unless attached
 
     def free(self) -> int:
         if self.draining or self.quiet:
@@ -120,7 +124,7 @@ class Session:
 
 @dataclass(frozen=True)
 class WorkerInfo:
-    """A worker that has a session here."""
+    """The status of a worker that is connected to this leader."""
 
     worker_id: str
     instance_id: str
@@ -135,14 +139,15 @@ class WorkerInfo:
     host: str = ""
 
 
-Ranked = tuple[float, int, Session]  # load, turn, session
+Ranked = tuple[float, int, Session]  # share of slots in use, `Session.turn`, session
 
 
 @dataclass(slots=True)
 class _Fleet:
-    """The sessions that share an offer."""
+    """The sessions with the same queues, handlers and features, ordered by load."""
 
-    ranks: dict[Session, Ranked | None] = field(default_factory=dict)  # None: it has no room
+    # Each session's current item in `heap`; None if it has no free slot.
+    ranks: dict[Session, Ranked | None] = field(default_factory=dict)
     heap: list[Ranked] = field(default_factory=list)  # items that differ from `ranks` are outdated
     changed: set[Session] = field(default_factory=set)  # sessions to be ranked again
 
