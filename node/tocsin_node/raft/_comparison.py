@@ -60,7 +60,8 @@ class Comparison:
         self._form = form
         self._digest = digest
         self._checkpoint = checkpoint
-        self._wanted: dict[str, int] = {}  # the requested log index for "digest", "checkpoint"
+        # by purpose ("digest", "checkpoint"), the index to act at
+        self._wanted: dict[str, int] = {}
         self._hashing: asyncio.Future[bytes] | None = None
         self._reuse_until = 0.0
         self._checkpoints = deque([checkpoint_index], maxlen=_CHECKPOINTS_KEPT)

@@ -84,7 +84,7 @@ class MessageRules:
         return False
 
     def release(self) -> None:
-        """Sends held acks and counts parked ones that are now durable. Call it after each sync."""
+        """After each sync: sends our acks and counts peers' acks for entries now durable here."""
         term = self._core.current_term()
         while self._held and (
             self._held[0][1]["term"] != term or self._is_durable(self._held[0][1])
@@ -99,7 +99,7 @@ class MessageRules:
                 self._ack(node, parked, deliver)
 
     def forget(self, node: Any) -> None:
-        """Drops the parked ack of a peer that has lost its data or left the group."""
+        """Drops the uncounted ack of a peer that has lost its data or left the group."""
         self._parked.pop(node, None)
 
     def peers_ahead(self, index: int) -> list[str]:

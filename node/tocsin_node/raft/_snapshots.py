@@ -125,7 +125,7 @@ class Snapshots:
         self._id = node_id
         self._members = members
         self._configurations = configurations
-        self._configuration: Configuration | None = None  # at the checkpoint being taken
+        self._configuration: Configuration | None = None  # the members as of the current checkpoint
         self._store = store
         self._kept = kept
         self._journal = journal
@@ -151,7 +151,7 @@ class Snapshots:
         self._failed_at: float | None = None  # when a snapshot could not be written or opened
         self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
         self._verifying = False
-        self._replacing = False  # a discarded file is still in the folder
+        self._replacing = False  # a damaged snapshot's file is kept until a new one is written
         self._thread_tasks = 0  # tasks running or queued in the snapshot thread
         # Copies of the state that are in progress, each with the future that receives it.
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()
@@ -599,7 +599,7 @@ class Snapshots:
             logger.error("%s: cannot install the received snapshot: %s", self._id, error)
             return
         if snapshot.at <= self._core.applied_index():
-            return  # Another leader supplied the entries in the meantime.
+            return  # This node has applied the snapshot's entries in the meantime.
         if self._journal.term_at(snapshot.at) != snapshot.term:
             segments = self._journal.replace(snapshot.base)
             self._kept = [snapshot]

@@ -333,7 +333,7 @@ class Engine:
     # Proposals.
 
     async def propose(self, command: bytes, *, timeout: float = 10.0) -> object:
-        """As `propose_many` with one command; returns its result."""
+        """Commits and applies one command, and returns its result. See `propose_many`."""
         size = len(command)
         proposal = self._submit((command,), size, reserved=False)
         deadline = self._deadlines.enter(timeout, proposal.expire)

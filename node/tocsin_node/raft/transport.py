@@ -202,7 +202,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._listener: socket.socket | None = None
         self._links: dict[str, PeerLink] = {}
         self._link_ended = asyncio.Event()
-        self._ended_links: collections.Counter[str] = collections.Counter()  # by node id
+        # How many links to each peer have closed, by node id.
+        self._ended_links: collections.Counter[str] = collections.Counter()
         self._greeting: dict[PeerLink, None] = {}  # An ordered set: the oldest comes first.
         self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
@@ -436,7 +437,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._note_origin(peer.id, reason, established, detail)
 
     def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
-        """Records an `_OTHER_ORIGIN` refusal; calls `on_refused` if the peer is established."""
+        """Notes a peer of another founding or restore; calls `on_refused` if it is established."""
         if reason in _OTHER_ORIGIN:
             self._note_mismatch(peer_id, reason)
         if reason in _OTHER_ORIGIN and established:

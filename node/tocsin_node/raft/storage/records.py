@@ -21,7 +21,7 @@ from typing import NamedTuple
 from tocsin_node.raft.errors import JournalDamaged
 
 FORMAT_VERSION = 2
-PLACEHOLDER = b"\x01"  # PySyncObj's no-op, in place of the base's payload
+PLACEHOLDER = b"\x01"  # PySyncObj's no-op; stands in for the compacted entry at the log's start
 
 HEADER = struct.Struct("<IIIBBQQH")
 # Format version, segment number, checksum seed, bytes used in the segment before, whether the log
@@ -34,9 +34,9 @@ GROUP_START = 1
 _SECTOR_BYTES = 512
 
 TYPE_SEGMENT = 1
-TYPE_TERM = 2  # term; payload: id of the node voted for, empty for none
-TYPE_ENTRY = 3  # index, term; payload: the entry's bytes
-TYPE_TRUNCATE = 4  # index: first entry removed
+TYPE_TERM = 2  # holds a term; the payload is the id of the node voted for, or empty
+TYPE_ENTRY = 3  # holds a log entry's index and term; the payload is the entry's bytes
+TYPE_TRUNCATE = 4  # removes the entries from its index on
 
 UNKNOWN_TERM = 2**64 - 1
 CUT_SHORT = "the file ends inside a record"

@@ -19,11 +19,11 @@ logger = logging.getLogger(__name__)
 
 
 class DiskReserve:
-    """The reserve of one data folder.
+    """A file that reserves disk space in a data folder, and is deleted when space runs low.
 
     Args:
         reserve_bytes: size of the file; 0 for no reserve.
-        margin_bytes: `raft.disk_min_free`.
+        margin_bytes: user writes stop below this much free space (`raft.disk_min_free`).
     """
 
     def __init__(self, folder: Path, *, disk: Disk, reserve_bytes: int, margin_bytes: int) -> None:

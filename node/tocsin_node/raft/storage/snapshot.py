@@ -219,7 +219,7 @@ class SnapshotStore:
         return built
 
     def verify(self, snapshot: Snapshot) -> Iterator[bytes]:
-        """As `read`, but first checks that the file is still the one that `snapshot` describes."""
+        """Yields verified chunks, after checking that the file is the one `snapshot` describes."""
         try:
             same = self.inspect(snapshot.path) == snapshot
         except WrongDataDir:
