@@ -114,7 +114,7 @@ async def _finished(
 
 
 def watermark_of(state: State, parent: Parent) -> int:
-    """Returns the watermark of the export's namespaces. Runs lost in a restore count as evicted."""
+    """The log index up to which runs of the export may have been evicted or lost in a restore."""
     evicted, only = state.retention.evicted, parent.namespace or namespace_of(parent.job)
     namespaces = [only] if only else evicted if parent.permitted is None else parent.permitted
     restored = 0 if state.restored is None else state.restored.index

@@ -20,7 +20,7 @@ _Key = TypeVar("_Key", bound=tuple[Any, ...])
 
 
 class RunOrder(Generic[_Key]):
-    """Runs sorted by a key. The first request after a move builds it, and later ones extend it.
+    """Runs sorted by a key. Requests extend the order, and rebuild it after a namespace moves.
 
     Args:
         key: returns a run's sort key, which starts with a cluster time and ends with its name, or
@@ -69,7 +69,7 @@ class RunOrder(Generic[_Key]):
             key = keys[-1]
 
     def before(self, key: _Key) -> Iterator[tuple[_Key, Run | None]]:
-        """Yields the earlier keys in descending order, with their runs as in `after`."""
+        """Yields the earlier keys in descending order, each with its run, or None if outdated."""
         while keys := self._keys[max(0, (at := bisect_left(self._keys, key)) - KEYS_AT_ONCE) : at]:
             yield from map(self._with_run, reversed(keys))
             key = keys[0]

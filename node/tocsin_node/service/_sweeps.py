@@ -56,7 +56,7 @@ class SweepRequest:
 
 
 class Sweeps:
-    """The sweeps that are running on this node."""
+    """The requests to cancel or retry runs by filter ("sweeps") that are running on this node."""
 
     def __init__(self, replica: Replica, slices: Slices) -> None:
         self._replica = replica

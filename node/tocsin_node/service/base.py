@@ -25,7 +25,9 @@ from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # most tries of one write under concurrent changes
 
-SETTLE_STEPS_MAX = 1_000  # per write; a day's backlog of a job due every second takes 87 steps
+# Most entries that one write commits to decide a job's overdue occurrences first. A day's backlog
+# of a job that is due every second takes 87.
+SETTLE_STEPS_MAX = 1_000
 
 _T = TypeVar("_T")
 

@@ -65,7 +65,7 @@ class CallQueue:
             namespace: one that the request names and the caller has a role in, or "".
         """
         caller = context.caller
-        # Without principals, namespaces take turns.
+        # Without authentication all callers are the same, so namespaces take turns instead.
         taker = namespace if caller is ANONYMOUS else caller.party
         if not self._turns.try_acquire(taker):
             with self._queued.hold(holder(caller, namespace), 1 + request.ByteSize() // UNIT_BYTES):

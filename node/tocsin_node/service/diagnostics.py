@@ -23,7 +23,7 @@ PROBE_WITHIN_S = 2.0  # less than a client waits for one try
 
 
 class DiagnosticMethods:
-    """A base class of `ClusterService`. The server sets `certificates` and `root_admins`."""
+    """The diagnostic RPC of `ClusterService`. The server sets `certificates` and `root_admins`."""
 
     certificates: NodeCertificates | None = None
     root_admins: RootAdmins | None = None

@@ -42,7 +42,7 @@ class ShardHooks(Protocol):
 
 
 class MemberMethods:
-    """A base class of `ClusterService`."""
+    """The RPCs that list, add and remove members. `ClusterService` inherits them."""
 
     _replica: Replica
     certificates: NodeCertificates | None

@@ -41,7 +41,7 @@ class Scope(Enum):
     SPANS = auto()  # the receiving node splits the call and merges the responses
     HOME = auto()
     SHARD = auto()  # the shard whose port was called
-    PROCESS = auto()  # as SHARD; a pinned call goes to that shard's process on the same member
+    PROCESS = auto()  # the shard whose port was called; if pinned, that shard on the same member
 
 
 @dataclass(frozen=True, slots=True)

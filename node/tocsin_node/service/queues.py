@@ -299,7 +299,8 @@ class QueueService(ServiceBase):
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
                     counts[key, run.lease is not None] += 1
         for key in {key for key, _ in counts} if sees_all else ():
-            counts[key, True] = state.held_in((kind, key))  # exact; the scan above pauses
+            # The scan above pauses and can miscount, so use the state's exact count of leased runs.
+            counts[key, True] = state.held_in((kind, key))
         return counts
 
 

@@ -33,9 +33,10 @@ from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
 OUT_OF_TOUCH_MS = 60_000  # after this long without a leader, replicated tokens are not trusted
-FAILURES_PER_TICK_MAX = 20  # per address
+# most rejections per address and tick that the leader is asked to recheck
+FAILURES_PER_TICK_MAX = 20
 DENIALS_LOGGED_PER_TICK = 5
-STREAMS_MAX = 250  # per principal and method
+STREAMS_MAX = 250  # most open streams per principal and method
 WORKER_STREAMS_MAX = 2_500  # higher, because many workers share one principal
 TARGET_LENGTH_MAX = 256
 PUBLIC_BYTES_MAX = 64 * 1024
@@ -56,7 +57,7 @@ class RuleSource(Protocol):
         """Waits until the leader has checked for newer rules in this term. Raises RequestError."""
 
     async def refresh(self, timeout_s: float) -> bool:
-        """Copies the rules that home has committed. Returns False if home does not answer."""
+        """Copies the home shard's committed rules. Returns False if that shard does not answer."""
 
 
 class Guard:
@@ -289,7 +290,7 @@ class Guard:
         return caller
 
     async def _ask_home(self, source: RuleSource, method: Method, context: CallContext) -> None:
-        """Refreshes the rules from home before rejecting a call. If home is down, uses the copy."""
+        """Before rejecting a call, refreshes the access rules from the home shard, if it is up."""
         await source.checked(context.timeout_s())
         sha256 = bearer_hash(context.authorization)
         caller = self._local_caller(sha256)
@@ -300,7 +301,7 @@ class Guard:
         access, token_id = self._replica.state.access, sha256[:TOKEN_ID_LENGTH]
         if token_id not in access.tokens and token_id not in access.sign_ins.sessions:
             raise RequestError(
-                "LEADER_NOT_READY",  # which clients and workers of every release retry
+                "LEADER_NOT_READY",  # clients and workers of every release retry this error
                 f"shard {self._replica.config.shard_id} does not know the token, and cannot reach "
                 "the home shard to check it; retry",
                 detail={"cause": "SHARD_UNAVAILABLE", "shard": "0"},

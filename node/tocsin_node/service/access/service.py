@@ -206,7 +206,8 @@ class AccessService(SignInCalls):
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
         for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
-            if request.administrative_only:  # The numbers skip other events, so check for eviction.
+            # The filter leaves out other events, so only eviction, not a jump in numbers, is a gap.
+            if request.administrative_only:
                 proto.follows_gap = not request.newest_first and after < evicted
             else:
                 proto.follows_gap = abs(event.sequence - after) > 1

@@ -34,7 +34,7 @@ SCAN_COUNT = 5_000  # sessions between pauses
 
 
 class SignInCalls(ServiceBase):
-    """A base class of `AccessService`."""
+    """The sign-in RPCs of `AccessService`, which inherits them."""
 
     def __init__(self, replica: Replica, slices: Slices) -> None:
         super().__init__(replica)

@@ -19,7 +19,7 @@ from tocsin_node.leader.zones import zones_of
 from tocsin_node.planning import planner
 from tocsin_node.schedule import jitter_ms, needs_anchor
 
-SHAPES_MAX = 10_000  # most entries in a cache of shapes
+SHAPES_MAX = 10_000  # most entries in a cache of shapes (definitions without their payload)
 
 _FOREVER_MS = 2**63
 
@@ -77,7 +77,7 @@ class Shapes:
         return replace(shape, schedules=self._resolved(shape).planned)
 
     def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
-        """The command that creates all these jobs; None if they need the general path."""
+        """The command that creates all these jobs; None if they must be created one by one."""
         state = self._state()
         names = [one.name for one in wanted]
         if state.schema < CreateJobs.schema or not state.jobs.keys().isdisjoint(names):
@@ -113,7 +113,7 @@ class Shapes:
         )
 
     def _first_timing(self, one: Wanted, now_ms: int) -> _Timing | None:
-        """Returns the timing of a job created now; None if the job needs the general path."""
+        """Returns the timing of a job created now; None if the job must be created by itself."""
         if has_links(one.shape):
             return None
         kept = self._resolved(one.shape)
@@ -121,7 +121,7 @@ class Shapes:
             return kept
         decisions, plan = planner.first(one.name, self.planned(one.shape), now_ms)
         if decisions:
-            return None  # past occurrences must be decided by the general path
+            return None  # `CreateJobs` cannot decide past occurrences
         next_ms = plan.next_time_ms
         until_ms = _FOREVER_MS if next_ms is None else next_ms
         if needs_anchor(one.shape.schedules):

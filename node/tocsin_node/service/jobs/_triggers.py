@@ -188,7 +188,8 @@ class Triggers(ServiceBase):
             if len(answers) >= UNANSWERED_MAX:
                 await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
             answering = self._answer(request, context, turn)
-            answer = spawn(answering, "answering triggers", expected=(Exception,))  # see `_over`
+            # `_over` logs a failure of this task.
+            answer = spawn(answering, "answering triggers", expected=(Exception,))
             answers.add(answer)
             answer.add_done_callback(functools.partial(_over, answers))
         while answers:

@@ -323,7 +323,7 @@ class JobWrites(ServiceBase):
         return commands.CreateJob(key, name, planned, decisions, plan)
 
     def _create_alike(self, wanted: Wanted) -> commands.CreateJob:
-        """Like `_create`, but reuses the cached schedules of the job's shape."""
+        """Builds a job's create command, reusing the schedules cached for equal definitions."""
         if wanted.shape.exclusions:
             return self._create(_apply.NO_REQUEST, wanted.name, wanted.spec)
         planned = self._shapes.planned(wanted.shape)

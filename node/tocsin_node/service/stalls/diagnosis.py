@@ -94,7 +94,7 @@ class Diagnosis:
         current = spec.queue, spec.handler, ()
         routes = self._waiting(job, current)
         if all(route[:2] != current[:2] for route in routes) and not (job.paused or job.finished):
-            # With no waiting run, still check what would stop the next.
+            # No run waits for the current queue and handler; check what would stop the next one.
             routes[current] = _Waiting()
         for route, waiting in routes.items():
             runs = waiting.count, tuple(waiting.names), waiting.since_ms

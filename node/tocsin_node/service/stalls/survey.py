@@ -19,7 +19,7 @@ from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 GROUPS_SHOWN = 100
-GROUPS_MAX = 5_000  # jobs with further causes are only counted
+GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted
 COPY_MAX = 20_000  # entries of the state's indexes that one step may copy
 NAMES_PER_STEP = 200
 SHARDS = 256

@@ -33,7 +33,7 @@ class Meter(NamedTuple):
     """The use and limit of one resource across all namespaces. A limit of 0 means none."""
 
     resource: Resource
-    held: Mapping[str, int] | None = None  # None if another process counts it
+    held: Mapping[str, int] | None = None  # use by namespace; None if another process counts it
     total: int = 0
     limit: int = 0
 

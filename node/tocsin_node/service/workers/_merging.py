@@ -31,7 +31,7 @@ Callback = Callable[[list[Result] | None], None]
 @dataclass(slots=True)
 class _Merged:
     group: Successes = field(default_factory=lambda: Successes([], [], []))
-    size_bytes: int = 0  # of names and results
+    size_bytes: int = 0  # total size of the run names and results
     parts: list[tuple[slice, Callback]] = field(default_factory=list)
 
 
@@ -40,7 +40,7 @@ class ReportMerger:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._open: _Merged | None = None  # not proposed yet
+        self._open: _Merged | None = None  # the group that still accepts reports
         self._tasks: set[asyncio.Task[None]] = set()
 
     def offer(self, reports: Sequence[Command | Group], callback: Callback) -> bool:

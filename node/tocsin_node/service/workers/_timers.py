@@ -32,7 +32,8 @@ class SessionTimers:
 
     def __init__(self, clock: ElapsedClock) -> None:
         self._clock = clock
-        self._written_ms: OrderedDict[Timed, int] = OrderedDict()  # all streams, oldest first
+        # When each stream last began a write, least recent first.
+        self._written_ms: OrderedDict[Timed, int] = OrderedDict()
         self._held: dict[Timed, None] = {}
         self._any_held = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []

@@ -89,9 +89,10 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
-        self._reads_groups = self._reads_columns = False  # as declared in the Hello
+        # Whether the worker's Hello says that it reads grouped assignments, and per-run columns.
+        self._reads_groups = self._reads_columns = False
         self._reads_confirmations = False
-        self._shards: dict[int, Shard] = {}  # as last sent
+        self._shards: dict[int, Shard] = {}  # the list of shards that the worker was last sent
         self._handler = asyncio.current_task()
         self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
         self._backlog_bytes = 0
