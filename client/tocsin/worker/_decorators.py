@@ -47,7 +47,8 @@ class Definition:
         if is_plain and inner.__code__.co_name == self._name:  # a later function with this name
             return None
         if is_declared(inner) or any(inner is each.returned for each in list(_definitions)):
-            # Registered too: by a decorator further up, or as a later function with this name.
+            # The name is bound to another registered function. Either a decorator further up
+            # registered it, or it is a later function with the same name.
             original = undecorated(inner)
             is_wrapped = any(each is self.returned for each in _layers(original))
             return original if is_wrapped else None
@@ -68,7 +69,7 @@ class Definition:
                     self._name = code.co_name
                     self._where = f"{frame.f_globals.get('__name__')}.{code.co_qualname}"
                     if not frame.f_code.co_flags & inspect.CO_OPTIMIZED:
-                        self._scope = frame.f_locals  # of a module or class
+                        self._scope = frame.f_locals  # the names of the enclosing module or class
                     elif not is_direct or frame.f_lineno != code.co_firstlineno:
                         self._scope = frame  # Only if needed, as this keeps the locals alive.
                     return

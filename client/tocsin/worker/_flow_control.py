@@ -15,7 +15,7 @@ WINDOW_MIN = 16
 LATE = 0.3  # seconds from assignment to handler call, above which the window shrinks
 EARLY = 0.1
 CUT_EVERY = 0.5  # seconds between two halvings, so that one backlog does not cause several
-PORTIONS = 2  # parts of the window, so that one executes while the next is being granted
+PORTIONS = 2  # the window is offered in this many parts; one executes while the next is granted
 
 
 class StartWindow:

@@ -12,9 +12,10 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease, LeaseTable
 from tocsin.worker._reports import put_lease
 
-HEARTBEAT_EVERY = 0.8  # maximum seconds; each side sends something at least every second
+HEARTBEAT_EVERY = 0.8  # longest interval in seconds; each side sends at least once a second
 NAME_AFTER = 0.25  # seconds before a new lease gets a heartbeat, in case no Confirmed frame comes
-# A lease whose handler has not started, or has ended, is renewed only after this fraction of it.
+# A lease whose handler has not started, or has ended, is not renewed until this fraction of its
+# duration has passed.
 IDLE_NAMED_AFTER = 1 / 15
 
 

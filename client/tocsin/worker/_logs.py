@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from tocsin._transport.web import WebClient
 
 FIRST_UPLOAD_S = 1.0
-UPLOAD_EVERY_S = 0.5  # for a running attempt, unless a whole chunk is waiting
+UPLOAD_EVERY_S = 0.5  # pause between a running attempt's uploads, unless a whole chunk is waiting
 TICK_S = 0.1
 RETRY_S = 1.0
-GIVE_UP_S = 600.0  # after the attempt has ended
+GIVE_UP_S = 600.0  # a log that is unsent this long after its attempt ended is dropped
 FLUSH_S = 10.0  # how long a stopping worker waits for uploads
 DISCOVER_EVERY_S = 30.0
 WARN_EVERY_S = 60.0

@@ -365,7 +365,7 @@ class Session:
         acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
         count it as an attempt.
         """
-        # held (listed below), or known to have ended
+        # Leases that are still held, which are listed separately, or are known to have ended.
         known = self.table.keys() | self._lost | self._void
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)

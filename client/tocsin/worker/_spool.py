@@ -15,7 +15,7 @@ from typing import IO
 
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 
-BUFFER_BYTES = 256 * 1024  # per attempt
+BUFFER_BYTES = 256 * 1024  # memory for one attempt's unsent log
 MEMORY_BYTES = 32 * 1024 * 1024  # per worker
 FILES_MAX = 64  # per worker
 DISK_FREE_MIN = 1024**3

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-FLUSH_TIMEOUT_S = 2.0  # in all, so that a dead collector does not hold up the attempt
+FLUSH_TIMEOUT_S = 2.0  # for all flushes together, so a dead collector cannot hold up the attempt
 
 _PROVIDERS = {
     "opentelemetry.trace": "get_tracer_provider",
