@@ -11,23 +11,25 @@ from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.access_log import EventLog
 from tocsin_node.core.store.sign_ins import SignIns
 
-EVENTS_MAX = 100_000  # in each part of the access log
+EVENTS_MAX = 100_000  # the limit for each of the three `EventLog`s in `Access`
 
 
 class Access:
     """The replicated state of access control."""
 
     def __init__(self) -> None:
-        self.enabled = False  # never reset
+        self.enabled = False  # once access control is turned on, it stays on
         self.principals: dict[str, Principal] = {}
         self.tokens: dict[str, Token] = {}  # by id, oldest first
         self.namespaces: dict[str, NamespacePolicy] = {}
         self.sign_ins = SignIns()
-        # The parts of the log are separate, so that triggers cannot evict other changes.
+        # The access log is kept in three parts, so that many run events, such as triggers, cannot
+        # evict the record of other changes.
         self.admin_events = EventLog()
         self.definition_events = EventLog()
         self.run_events = EventLog()
-        self.admin_evicted_sequence = 0  # of the newest evicted admin event, from schema 6
+        # The sequence number of the newest admin event that was evicted. It is 0 before schema 6.
+        self.admin_evicted_sequence = 0
         self.last_sequence = 0
         # The log index of the last entry that may have reduced a caller's access. Not in snapshots.
         self.changed_index = 0
@@ -65,7 +67,8 @@ class Access:
                 self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
             log = self.admin_events
         else:
-            log = runs if event.target.count("/") > 1 else definitions  # namespace/job/run
+            # only run names have two slashes
+            log = runs if event.target.count("/") > 1 else definitions
             if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
                 filled = [each for each in (definitions, runs) if each.count]
                 min(filled, key=lambda each: next(iter(each)).sequence).evict_oldest()

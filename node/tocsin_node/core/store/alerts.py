@@ -40,8 +40,8 @@ class Alerts:
         self.raised: OrderedSet = {}  # jobs that have not succeeded in time
         self.raised_by_namespace: Counter[str] = Counter()
         self.unplannable: dict[str, PlanFailure] = {}  # by job, oldest first
-        self._watched: dict[str, int] = {}  # each job's current time in the heap
-        self._heap: list[tuple[int, str]] = []  # may hold outdated times
+        self._watched: dict[str, int] = {}  # by job, the time of its valid entry in `_heap`
+        self._heap: list[tuple[int, str]] = []  # (alert time, job); may hold outdated entries
 
     def has(self, name: str) -> bool:
         """Whether a job has an alert of either kind."""
@@ -63,7 +63,7 @@ class Alerts:
         return before is None
 
     def next_ms(self) -> int | None:
-        """Before this instant no alert is due (UTC milliseconds); None: never."""
+        """The earliest time at which an alert may be due (UTC milliseconds); None: never."""
         return self._heap[0][0] if self._heap else None
 
     def late_jobs(self, now_ms: int, limit: int) -> list[Job]:
@@ -92,7 +92,11 @@ class Alerts:
             self.raised_by_namespace[namespace_of(name)] -= 1
 
     def index(self, job: Job) -> None:
-        """Indexes a job's alert. A postponed deadline is indexed again when its old time passes."""
+        """Updates the indexes for a job's alert and success deadline.
+
+        If the deadline has moved later, the heap keeps the old time. `late_jobs` indexes the job
+        again when that time passes.
+        """
         if job.watch is None or job.watch.alert_time_ms is None or job.deleted:
             self.clear(job.name)
         elif job.name not in self.raised:

@@ -1,4 +1,7 @@
-"""Groups of runs by log index, in rising order even when a moved namespace adds older ones."""
+"""Groups runs into buckets by log index, and iterates over the buckets in index order.
+
+Insertion order is not enough, because a namespace that moves in brings runs with older indexes.
+"""
 
 from __future__ import annotations
 

@@ -11,7 +11,10 @@ Lane = tuple[str, str]  # job, host
 
 
 def holder(queue: str, principal: str) -> str:
-    """Who a host counts against in the roster limit: its team, principal or else its queue."""
+    """Whose share of the limit on hosts a host uses.
+
+    That is the namespace of a `NAMESPACE:name` principal, or else the principal, or else the queue.
+    """
     return team_of(principal) or (f"@{principal}" if principal else f"queue {queue}")
 
 
@@ -23,7 +26,7 @@ class Roster:
     def __init__(self) -> None:
         self.hosts: dict[tuple[str, str], Host] = {}  # by queue and name
         self.by_queue: dict[str, dict[str, Host]] = {}
-        self.held = Holdings()  # by `holder`
+        self.held = Holdings()  # the number of hosts for each result of `holder()`
 
     def put(self, host: Host) -> None:
         if (old := self.hosts.get((host.queue, host.name))) is not None:

@@ -20,15 +20,20 @@ class LeaseCounter:
     gate: ScopeLimits | None
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
-    alone_index: int = 0  # log index of the newest grant under a concurrency limit of one
+    # The log index of the newest grant that was made while this scope had a concurrency limit of
+    # one. The scope gets no second grant in that log entry.
+    alone_index: int = 0
     # The remaining fields are used only in the counter of a namespace.
     waiting: int = 0  # runs in PENDING or RETRY_WAIT
-    failed: int = 0  # dead letters
+    failed: int = 0  # runs that ended as FAILED
     finished_count: int = 0
     output_bytes: int = 0
-    # If True, call `Usage.grew` after raising `finished_count` or `output_bytes`.
+    # False while `Usage` already knows that this namespace has grown. While it is True, call
+    # `Usage.grew` after raising `finished_count` or `output_bytes`.
     is_ranked: bool = True
-    has_spared: bool = False  # eviction may have spared some of its runs; see shelves.py
+    # True if eviction may have set some of the namespace's runs aside to evict last; see
+    # shelves.py.
+    has_spared: bool = False
     references: int = 0  # how many run indexes use this counter; it is kept while any does
 
 
@@ -63,7 +68,11 @@ class LeaseCounters(dict[str, LeaseCounter]):
         return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
 
     def remove_unused(self) -> None:
-        """Removes unused counters. It checks two per new counter, so they cannot accumulate."""
+        """Removes unused counters.
+
+        It checks two counters for each one created since the last call, so unused ones cannot pile
+        up.
+        """
         for _ in range(min(2 * self._created, len(self))):
             name = self._rotation.popleft()
             counter = self[name]

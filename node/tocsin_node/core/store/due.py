@@ -18,7 +18,9 @@ from tocsin_node.core.model import SECOND_MS, Job
 STALE_MIN = 64  # stale names that a bucket may hold without being compacted
 HEAD_STEP = 64  # most names that one step checks at the head of a bucket
 WALK_STEP = 500  # names that `jobs` checks in one step
-SECONDS_PROBED = 64  # a longer interval is searched in the heap, not second by second
+# Intervals of up to this many seconds are searched second by second, and longer ones through the
+# heap.
+SECONDS_PROBED = 64
 
 _due_time_ms_of = attrgetter("due_time_ms")
 
@@ -28,7 +30,8 @@ class Due:
 
     Args:
         jobs: the state's jobs, to check whether a name is stale.
-        on_names: called with each new list of names, which may grow to a million.
+        on_names: called with each new list of names, which may grow to a million. The node uses it
+            to hide the list from the garbage collector.
     """
 
     __slots__ = ("_buckets", "_heads", "_jobs", "_on_names", "_seconds", "_stale")
@@ -39,8 +42,9 @@ class Due:
         self._jobs = jobs
         self._on_names = on_names
         self._buckets: dict[int, str | list[str]] = {}  # a single name needs no list
-        self._heads: dict[int, int] = {}  # names before this position are stale
-        self._stale: dict[int, int] = {}  # approximate count of other stale names
+        # By second, the bucket's "head": the position before which all its names are stale.
+        self._heads: dict[int, int] = {}
+        self._stale: dict[int, int] = {}  # by second, about how many names after the head are stale
         self._seconds: list[int] = []  # heap of bucket keys; may repeat or be stale
 
     def __bool__(self) -> bool:

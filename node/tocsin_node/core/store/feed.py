@@ -17,7 +17,8 @@ class ChangeFeed:
 
     def __init__(self, runs: dict[str, Run]) -> None:
         self._runs = runs
-        # Log indexes after `_floor` and the runs that each changed, oldest first.
+        # (log index, names of the runs that it changed), oldest first. Changes at or before the
+        # index `_floor` are no longer known.
         self._recent: list[tuple[int, tuple[str, ...]]] = []
         self._count = 0
         self._floor = 0

@@ -8,7 +8,7 @@ from tocsin_node.core.model import Fence, namespace_of
 from tocsin_node.core.shares import Holdings
 
 FENCES_DROPPED_MAX = 500  # expired fences that one log entry may drop
-FENCE_ENDS_SPARE = 1_000  # outdated heap entries that are tolerated
+FENCE_ENDS_SPARE = 1_000  # `_ends` is rebuilt when it exceeds two entries per fence by this many
 
 
 class Fences(dict[str, Fence]):
@@ -19,7 +19,7 @@ class Fences(dict[str, Fence]):
     def __init__(self) -> None:
         self.held = Holdings()  # fence counts, by the namespace that last advanced the fence
         self._drops_left = 0
-        self._ends: list[tuple[int, str]] = []  # heap; may hold outdated expiry times
+        self._ends: list[tuple[int, str]] = []  # heap of (expiry time, resource); some are outdated
 
     def begin_entry(self) -> None:
         self._drops_left = FENCES_DROPPED_MAX
@@ -41,9 +41,10 @@ class Fences(dict[str, Fence]):
         self.held.add(namespace_of(self.pop(resource).run), -1)
 
     def drop_expired(self, now_ms: int) -> None:
-        """Drops expired fences, oldest first, up to the limit per entry.
+        """Drops expired fences, oldest first, up to `FENCES_DROPPED_MAX` per log entry.
 
-        Outdated heap entries do not count toward the limit, because a restored replica has none.
+        Outdated heap entries do not count toward that limit. A replica that loaded a snapshot has
+        none, and it must drop the same fences as the others.
         """
         ends = self._ends
         while ends and ends[0][0] <= now_ms and self._drops_left > 0:

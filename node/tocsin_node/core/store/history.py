@@ -14,14 +14,15 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
-# Caches a ledger after one more run is recorded. The key is the job's version and its previous
-# ledger, or its `anchor_time_ms` if it had none.
+# Lets jobs with equal ledgers share the result of recording one more run. The key is the job's
+# version and its previous ledger, or its `anchor_time_ms` if it had none. The value is the new
+# ledger.
 LedgerCache = dict[tuple[int, Ledger | int], Ledger]
 _RUN = Outcome.RUN
 
 
 def begin_ledger(state: State, name: str, floor_ms: int) -> None:
-    """Creates a new job's ledger with an early floor, to record times before its creation."""
+    """Creates a new job's ledger from `floor_ms` on, to record times before the job existed."""
     state.index_of(state.jobs[name]).ledger = Ledger(floor_ms, epoch=state.captures)
 
 
@@ -36,7 +37,7 @@ def record_range(
     run: str = "",
     reason: str = "",
 ) -> None:
-    """Appends to a job's ledger, and drops the ranges that are older than its window."""
+    """Appends to a job's ledger, and drops ranges older than `Limits.ledger_window_ms`."""
     ledger = _own_ledger(state, job)
     ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
     if not ledger.older:
@@ -49,10 +50,12 @@ def record_range(
 
 
 def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: LedgerCache) -> None:
-    """Records that an occurrence ran. Jobs with the same single range share one ledger.
+    """Records in a job's ledger that an occurrence ran.
+
+    To save memory, jobs whose ledgers consist of the same single range share one `Ledger` object.
 
     Args:
-        cache: valid for one nominal time within one entry.
+        cache: the shared ledgers. Use it only for one nominal time within one log entry.
     """
     before = own.ledger
     key = job.version, before or job.anchor_time_ms

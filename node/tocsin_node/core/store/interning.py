@@ -28,7 +28,9 @@ class Interner:
         self._parts: dict[Any, Any] = {}  # field values of definitions
         self._labels: dict[tuple[str, str], tuple[str, str]] = {}
         self._label_sets: dict[_Labels, _Labels] = {}
-        self.times: dict[int, int] = {}  # the snapshot loader fills it in bulk
+        # Maps each instant to its shared object. It is public so that the snapshot loader can fill
+        # it in bulk.
+        self.times: dict[int, int] = {}
 
     def template(self, spec: JobSpec) -> JobSpec:
         """A definition without its payload, shared with recently seen equal ones."""

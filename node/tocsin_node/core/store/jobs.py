@@ -129,7 +129,8 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
 def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[bytes]]:
     """Groups the payloads of one or more jobs by namespace."""
     if (namespace := namespace_of(min(names))) == namespace_of(max(names)):
-        return {namespace: payloads}  # all names sort between these two, so they share it
+        # All names sort between the lowest and the highest, so all are in that namespace.
+        return {namespace: payloads}
     grouped = defaultdict(list)
     for name, payload in zip(names, payloads, strict=True):
         grouped[name.partition("/")[0]].append(payload)

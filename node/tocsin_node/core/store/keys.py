@@ -1,7 +1,7 @@
-"""Indexes the limits of each concurrency key.
+"""Indexes the limits that jobs declare for each concurrency key.
 
-A stray is a leased run whose job was deleted or has changed its key. The run's own limit applies to
-the old key until the lease ends.
+A "stray" is a leased run whose job was deleted or has changed its key. Until the lease ends, the
+limit in the run's own definition still applies to the old key.
 """
 
 from __future__ import annotations

@@ -15,8 +15,12 @@ import msgspec
 from tocsin_node.core.model import Outcome, Range, Span
 
 RANGES_MAX = 1_000  # per job; about 300 bytes each
-SHARED = -1  # the epoch of a ledger that jobs may share; copy it before writing
-SPANS_MAX = 100  # past versions of one job whose nominal times can still be recomputed
+# `Ledger.epoch` has this value if several jobs may share the ledger. Copy such a ledger before
+# writing to it.
+SHARED = -1
+# The most past versions of a job for which the ledger keeps a `Span`. The nominal times of older
+# versions cannot be recomputed.
+SPANS_MAX = 100
 
 
 What = tuple[Outcome, str, str, int]  # outcome, run, reason and version of a range
@@ -29,10 +33,10 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
     floor_ms: int  # every nominal time after this one is recorded
     # The times that each past version of the job decided; oldest first, contiguous.
     spans: tuple[Span, ...] = ()
-    # `State.captures` when it was created. If a snapshot was captured since, copy it before
-    # writing.
+    # The value of `State.captures` (the number of snapshots begun) when this object was created. If
+    # they differ, a snapshot may still be reading the ledger, so copy it before writing.
     epoch: int = 0
-    older: tuple[Range, ...] | list[Range] = ()  # all but the newest
+    older: tuple[Range, ...] | list[Range] = ()  # all ranges but the newest, oldest first
     from_ms: int = 0
     to_ms: int = 0
     count: int = 0

@@ -19,8 +19,8 @@ class Links:
     def __init__(self) -> None:
         # By queue, the number of jobs in each namespace, including deleted ones that still exist.
         self.queue_jobs: dict[str, Counter[str]] = {}
-        # Counts of references, by the referring job's namespace and the other namespace that it
-        # names.
+        # How many references cross from one namespace to another. The key is the referring job's
+        # namespace, then the namespace of the job that it refers to.
         self.pairs = Counter[tuple[str, str]]()
 
     def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:

@@ -9,11 +9,14 @@ from typing import TypeVar
 # The rank of a holder that has grown since it was last ranked. It exceeds any usage, so the holder
 # need not call `Ranking.grew` again.
 _UNRANKED = 1 << 62
-_STALE_SPARE = 64  # outdated heap entries that are tolerated, beyond one per holder
+_STALE_SPARE = 64  # the heap is rebuilt when it exceeds two entries per holder by this many
 
 
 class Holder(abc.ABC):
-    """One namespace's usage. After raising `held` above `rank`, call `Ranking.grew`."""
+    """One namespace's usage of a resource, which `held` returns.
+
+    After raising `held` above `rank`, call `Ranking.grew`.
+    """
 
     __slots__ = ("name", "rank")
 

@@ -17,10 +17,13 @@ from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ranking import Holder, Ranking
 from tocsin_node.core.store.shelves import front_size
 
-REQUESTS_DROPPED_MAX = 1_000  # per entry, plus one for each request that the entry adds
-FLOORS_MAX = 20_000  # beyond this, the least recently raised floor is merged into `floor_ms`
+# One log entry may forget this many requests, plus one for each request that it adds.
+REQUESTS_DROPPED_MAX = 1_000
+# The most owners that have their own floor. Beyond that, the least recently raised floor is merged
+# into `Requests.floor_ms`, which applies to all owners.
+FLOORS_MAX = 20_000
 
-_UNSCOPED = "*"  # in `floors`: the highest floor of all ids without a scope
+_UNSCOPED = "*"  # the key in `Requests.floors` for the highest floor of all ids without a scope
 
 
 class _Owner(Holder):
@@ -46,7 +49,9 @@ class Requests(dict[str, Request]):
         self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, most recently raised last
         self.owners: Ranking[_Owner] = Ranking()
         self._drops_left = 0
-        self._front: OrderedDict[str, None] = OrderedDict()  # some of the oldest ids
+        # A cache of the oldest ids, because finding the first key of a large dict is slow; see
+        # `front_size`.
+        self._front: OrderedDict[str, None] = OrderedDict()
         self._on_names = on_names
 
     def id_of(self, key: RequestKey) -> str:

@@ -61,7 +61,7 @@ class ResultReader:
         return result
 
     def for_ranges(self) -> Callable[[int, Range], RunState | None]:
-        """A faster `at` for many times, each given with the range of the ledger that it is in."""
+        """Returns a faster version of `at`, which also takes the ledger range of the time."""
         state, name = self._state, self._job.name
         looked_up = {state.runs[run].nominal_time_ms for run in state.runs_by_job.get(name, ())}
         looked_up.update((state.retention.results.get(name) or Results(name)).times())
@@ -138,7 +138,7 @@ def begin_results(state: State) -> None:
 
 
 def rerun_ended(state: State, run: Run) -> None:
-    """Records the end of a backfill's run, or of one that was retried by hand."""
+    """Records the result of a backfill's run, or of a run that was retried by hand."""
     time_ms = run.nominal_time_ms
     if state.schema < 6 or time_ms is None:
         return
@@ -157,7 +157,10 @@ def rerun_ended(state: State, run: Run) -> None:
 
 
 def first_run_ended(state: State, run: Run) -> None:
-    """Replaces the results that `backfill --again` stored while a scheduled run was unfinished."""
+    """Records the result of a scheduled run that ends after a `backfill --again` of its times.
+
+    The last run to end decides, so this replaces the results that the backfill stored.
+    """
     time_ms = run.nominal_time_ms
     if state.schema < 7 or time_ms is None or _was_skipped(state, run.job, time_ms):
         return
@@ -221,9 +224,10 @@ def _reads_as_success(state: State, name: str, time_ms: int) -> bool:
 
 
 def _is_old_success(state: State, run: Run) -> bool:
-    """Whether a run succeeded, and its job has other runs and a later time in its ledger.
+    """Whether a run succeeded, but its job has other runs and a later time in its ledger.
 
-    Of the successes from before results were recorded, only each job's newest is stored.
+    Such a success need not be stored. Of the runs that succeeded before the cluster began to record
+    results, only each job's newest is stored.
     """
     return (
         run.state is RunState.SUCCEEDED

@@ -9,11 +9,12 @@ from typing import Annotated
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, RunState
 
-RESULTS_MAX = 1_000  # per job
+RESULTS_MAX = 1_000  # the most results that are stored for one job
 NAMESPACES_MAX = 100_000  # namespaces whose evictions are tracked separately
 EVERY_NAMESPACE = ""
 
-_STATES = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)  # the order is stored
+# A state's position in this tuple is stored in `Results.packed`, so do not reorder it.
+_STATES = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 _WIDTH = 8
 
 
@@ -46,7 +47,10 @@ class Results(Record, frozen=True):
         return [value >> 2 for value in struct.unpack(f">{self.count}q", self.packed)]
 
     def with_result(self, time_ms: int, result: RunState | None) -> Results:
-        """A copy with the result set, or removed for None. Beyond the limit, the oldest goes."""
+        """Returns a copy with one time's result set, or removed if `result` is None.
+
+        Beyond `RESULTS_MAX` results, the oldest is dropped.
+        """
         start = self._find(time_ms) * _WIDTH
         end = start if self.get(time_ms) is None else start + _WIDTH
         new = b""

@@ -19,7 +19,8 @@ from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.sorted_ints import SortedInts
 
 OrderedSet = dict[str, None]
-# An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
+# An ordered set of run names. Most sets hold at most one name. Those are stored as a tuple, which
+# takes a quarter of the memory of a dict.
 Names = dict[str, None] | tuple[str, ...]
 
 FINISHED_SHIFT = 3  # runs that ended within 2**3 log indexes share a bucket
@@ -34,11 +35,13 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
     watched: bool  # whether the job has a success deadline, finish deadline or automatic pause
-    ledger: Ledger | None = None  # replicated, unlike the rest; stored here to save a table
-    runs: Names = ()  # all, in order of creation
+    # The job's ledger. Unlike the other fields, it is replicated. It is kept here to avoid a second
+    # dict with an entry per job.
+    ledger: Ledger | None = None
+    runs: Names = ()  # all the job's runs, in order of creation
     # The order of `pending`, `scheduled` and `active` differs after a restore, so rules must sort.
     pending: Names = ()
-    scheduled: Names = ()  # pending occurrences that were never granted
+    scheduled: Names = ()  # the pending runs of scheduled times that no worker has been granted yet
     shuffled: bool = False  # True if `scheduled` may be out of creation order
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
@@ -108,7 +111,7 @@ class Finished:
         self._count -= 1
 
     def sort(self, names: Iterable[str], end_index: Callable[[str], int]) -> None:
-        """Restores the order after runs were added that ended on another shard."""
+        """Restores the order by end index, after a move has added runs from another shard."""
         for key in dict.fromkeys(end_index(name) >> FINISHED_SHIFT for name in names):
             bucket = self._buckets[key]
             in_order = dict.fromkeys(sorted(bucket, key=end_index))

@@ -65,7 +65,7 @@ def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
 
 
 def retire_run(state: State, name: str) -> None:
-    """Evicts a finished run, and counts it toward the log entry's limit. Every eviction uses it."""
+    """Evicts a finished run, and counts it toward `RUNS_DROPPED_MAX`. All evictions call this."""
     state.run_drops_left -= 1
     drop_run(state, name)
 
@@ -104,7 +104,7 @@ def remove_run(state: State, name: str) -> Run:
 
 
 def drop_run(state: State, name: str) -> None:
-    """Removes a finished run, and records that for watches, exports and results."""
+    """Removes a finished run, and records the eviction for watches, exports and ledger results."""
     run = remove_run(state, name)
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
@@ -198,7 +198,11 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
 
 
 def _enter_running(state: State, own: RunIndex, run: Run) -> None:
-    """Indexes a LEASED run. A parent counts against its job, but no queue, namespace or key."""
+    """Indexes a LEASED run.
+
+    A started parent has no lease. It counts toward its job's concurrency limit, but not toward that
+    of a queue, namespace or concurrency key.
+    """
     if run.stage.lease is not None:
         enter_leased(state, own, run)
         return
@@ -257,7 +261,7 @@ def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
     if counter.is_ranked:
         state.usage.grew(counter)
     own.failed = added(own.failed, run.name)
-    if run.origin.child is None:  # only its parent is a dead letter
+    if run.origin.child is None:  # a failed child does not count as a dead letter
         state.failed[run.job] = own.failed
         state.failed_count += 1
         own.namespace.failed += 1
@@ -278,10 +282,10 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
 
 
 def shelve_runs(state: State, before_index: int) -> int:
-    """Adds the oldest finished runs that are not yet eviction candidates to their shelves.
+    """Makes the next oldest finished runs candidates for eviction; see shelves.py.
 
     One call takes all the runs that one log entry ended, and returns how many. It adds nothing if
-    they ended at or after `before_index`. See shelves.py.
+    they ended at or after `before_index`.
     """
     shelves = state.usage.finished
     start_index = shelves.next_index

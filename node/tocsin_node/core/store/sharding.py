@@ -1,4 +1,4 @@
-"""Stores the list of shards, the directory, and what this shard owns."""
+"""Stores the list of shards, the shard of each namespace, and the namespaces this shard owns."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ class Sharding:
     def __init__(self) -> None:
         self.shard_id = HOME  # a new shard learns its id from `FoundShard`
         self.index_offset = 0  # added to each log index before its entry is applied
-        self.shards: dict[int, Shard] = {}  # by id, without home
+        self.shards: dict[int, Shard] = {}  # by id; the home shard is not listed
         # Each namespace's shard. The home shard decides it; other shards' copies are only hints.
         self.directory: dict[str, Placement] = {}
         self.ownership: dict[str, Ownership] = {}
-        self.anchors: dict[str, Anchor] = {}  # by queue; decided at home
+        self.anchors: dict[str, Anchor] = {}  # by queue; the home shard decides them
         # The index that later log entries must exceed, as set by `raise_index`. 0 between entries.
         self.index_floor = 0
-        self.old_workers: dict[
-            str, int
-        ] = {}  # by queue, when a worker without shard support was last recorded; oldest first
+        # When a worker without shard support was last recorded, by queue, oldest first.
+        self.old_workers: dict[str, int] = {}
         self.copied = Copied()
-        self.put_count = 0  # not replicated; it shows listeners that a record has changed
+        # Counts changes to these records, so that listeners can detect one. It is not replicated.
+        self.put_count = 0
 
     @property
     def is_sharded(self) -> bool:
@@ -54,7 +54,7 @@ class Sharding:
         return self.shard_id == HOME and (placement is None or placement.shard == HOME)
 
     def holds(self, namespace: str) -> bool:
-        """Whether the namespace is owned, or sealed and not yet released."""
+        """Whether this shard owns the namespace, or has frozen it for a move and still has it."""
         record = self.ownership.get(namespace)
         return self.owns(namespace) or (record is not None and record.phase is Phase.SEALED)
 

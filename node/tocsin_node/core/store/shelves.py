@@ -35,7 +35,10 @@ def front_size(count: int) -> int:
 
 
 class Shelf(Holder):
-    """One namespace's eviction candidates. `held` is its total usage, shelved or not."""
+    """One namespace's eviction candidates.
+
+    `held` is the namespace's total usage, including runs that are not on the shelf yet.
+    """
 
     __slots__ = ("_front", "_read", "counter", "fresh", "released", "spared")
 

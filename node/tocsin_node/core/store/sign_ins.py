@@ -21,7 +21,10 @@ def holder(session: SignInSession) -> str:
 
 
 class _Branch:
-    """A node of a tree in which each edge is one literal condition."""
+    """A node in a tree that finds the bindings which match an ID token's claims.
+
+    Each edge is one condition that requires a claim to have an exact value.
+    """
 
     __slots__ = ("bindings", "edges")
 
@@ -58,7 +61,7 @@ class SignIns:
         self.patterns: dict[str, None] = {}  # names of bindings with a `{namespace}` pattern
         self.sessions: OrderedDict[str, SignInSession] = OrderedDict()  # by id, oldest first
         self.by_principal: dict[str, dict[str, None]] = {}  # session ids, oldest first
-        self.held = Holdings()  # sessions by `holder`
+        self.held = Holdings()  # the number of sessions for each result of `holder()`
         self._issuers: dict[str, _Branch] = {}
 
     def put_binding(self, binding: Binding) -> None:
@@ -77,7 +80,7 @@ class SignIns:
             self._issuers[old.issuer].remove(name, _literals(old))
 
     def candidates(self, issuer: str, claims: Claims) -> Iterator[Binding]:
-        """Yields the bindings whose literal conditions match, without scanning the others."""
+        """Yields the bindings whose exact-value conditions all match, without scanning the rest."""
         return self._issuers.get(issuer, _Branch()).walk(claims)
 
     def put_session(self, session: SignInSession) -> None:

@@ -62,7 +62,7 @@ from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
-TERMS_MAX = 1_000  # terms that are recorded
+TERMS_MAX = 1_000  # how many of the newest Raft terms are recorded
 # Runs that one entry may evict, plus one for each run that it ends. Later entries evict the rest.
 RUNS_DROPPED_MAX = 500
 
@@ -104,7 +104,8 @@ class State:
     """The state after applying the log up to and including entry `index`.
 
     Args:
-        on_names: called with each new collection of names or ids that may grow very large.
+        on_names: called with each new collection of names or ids that may grow very large. The node
+            uses it to hide them from the garbage collector, which would be slow to scan them.
     """
 
     # Without slots, CPython looks attributes up more slowly in an object with over 30 of them.
@@ -193,13 +194,15 @@ class State:
     )
 
     def __init__(self, on_names: Callable[[Collection[str]], None] = lambda names: None) -> None:
-        self.index = 0  # the log index plus `sharding.index_offset`, as are all stored indexes
+        # The last applied entry's Raft index plus `sharding.index_offset`. Every log index that is
+        # stored in the state includes that offset.
+        self.index = 0
         self.term = 0
         self.schema = 1  # the newest command schema that every member supports
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
         self.incarnation = ""  # changes when the cluster is founded or restored
         self.restored: Restored | None = None  # the latest restore from a backup
-        self.time_ms = 0  # cluster time: the newest stamp
+        self.time_ms = 0  # cluster time: the newest timestamp of any applied log entry
         self.base: TimeBase | None = None  # the source of cluster time
         self.tzdata = ""  # release of the time zone database that the cluster plans with
         self.limits = Limits()
@@ -221,25 +224,31 @@ class State:
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
-        self.wide: dict[int, BulkOperation] = {}  # by id; active and recently ended ones
+        self.wide: dict[int, BulkOperation] = {}  # active and recently ended bulk operations, by id
         self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
         self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
-        self.run_drops_left = 0  # finished runs that retention may drop in this entry
-        # Jobs with a dead letter and no success since, mapped to the first one's log index. Kept
-        # only while there are subscriptions.
+        self.run_drops_left = 0  # how many more finished runs the current log entry may evict
+        # For each job that has had a failed run and no success since, the log index of the first
+        # such failure. It is maintained only while there are subscriptions.
         self.failing: dict[str, int] = {}
         self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
         # By job, the subscriptions with `after_failures` that were notified of its current
         # failures.
         self.reported: dict[str, tuple[str, ...]] = {}
-        self.alarms: dict[str, Alarm] = {}  # by kind, while a subscription wants alarms
+        # The cluster's alarms by kind. They are kept only while a subscription watches alarms.
+        self.alarms: dict[str, Alarm] = {}
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
-        # Shared origins of the runs that this entry creates, by decision or trigger payload.
+        # A cache that lets similar runs of the current log entry share one `Origin` and one initial
+        # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a
+        # triggered one.
         self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
-        self.entry_events = 0  # runs of subscriptions that this entry has created
-        self.captures = 0
-        self.loaded_templates: list[JobSpec] = []  # while a snapshot is read
+        self.entry_events = 0  # how many notifications the current log entry has created
+        self.captures = 0  # how many snapshots this process has begun; see `Ledger.epoch`
+        # The job definitions, without payloads, that have been read so far from a snapshot or from
+        # a moved namespace's data. The job rows that follow refer to them by position. The list is
+        # cleared after loading.
+        self.loaded_templates: list[JobSpec] = []
         self.interner = Interner()
         self.changed_gates: dict[Scope, None] = {}
         # The runs and jobs that the current entry has changed. None means removed.
@@ -260,24 +269,33 @@ class State:
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.families = Families()
-        self.key_limits: dict[Scope, Counter[int]] = {}  # the limits declared for each key
-        self.failed: dict[str, Names] = {}  # dead letters by job; no entry is empty
+        # For each concurrency key, how many jobs and `strays` declare each limit.
+        self.key_limits: dict[Scope, Counter[int]] = {}
+        self.failed: dict[str, Names] = {}  # failed runs by job; a job with none is not listed
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
         self.timers = Timers(self.pauses, self.deadlines, self.gates)
         self.tombstones: OrderedSet = {}  # deleted jobs that still have runs
-        self.dependants: dict[str, OrderedSet] = {}  # jobs that run after one, by its name
-        self.needed_by: dict[str, OrderedSet] = {}  # jobs that need one, by its name
+        # By job name, the jobs that list that job in `after`.
+        self.dependants: dict[str, OrderedSet] = {}
+        # By job name, the jobs that list that job in `needs`.
+        self.needed_by: dict[str, OrderedSet] = {}
         self.links = Links()
-        self.subscriptions: dict[str, OrderedSet] = {}  # by the job, or the namespace, they watch
-        self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
-        self.wide_active: dict[int, BulkOperation] = {}  # active ones, oldest first
-        self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
+        # By the name of a job or namespace, the subscriptions that watch it.
+        self.subscriptions: dict[str, OrderedSet] = {}
+        # By calendar name, the jobs that use that calendar.
+        self.calendar_jobs: dict[str, OrderedSet] = {}
+        # active bulk operations by id, oldest first
+        self.wide_active: dict[int, BulkOperation] = {}
+        # The number of references to each calendar version, by calendar name and version.
+        self.calendar_uses: Counter[tuple[str, int]] = Counter()
         self.usage = Usage()
         kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
-        self.alone_index = 0  # log index of the newest grant under a concurrency limit of one
+        # The log index of the newest grant that was made under a concurrency limit of one, in any
+        # scope. rules/limits.py uses it to refuse a second grant in the same entry and scope.
+        self.alone_index = 0
         # By run, the concurrency key and limit of each leased run whose job was deleted or has
         # changed its key.
         self.strays: dict[str, tuple[Scope, int]] = {}
@@ -355,7 +373,7 @@ class State:
         return None if fence is None or fence.end_time_ms <= self.time_ms else fence
 
     def unfinished(self) -> list[str]:
-        """Names of all runs that wait or have a lease. See also `families.started`."""
+        """Names of all waiting or leased runs. For started parents, see `families.started`."""
         return [*self.waiting, *self.leases]
 
     def used_queues(self) -> Iterator[str]:
@@ -447,7 +465,7 @@ class State:
         self.changed_gates[scope] = None
 
     def spend(self, scope: Scope, gate: ScopeLimits) -> None:
-        """Stores a new level of a rate limit's bucket, without reporting a change of settings."""
+        """Stores a gate whose rate limit was drawn from, without listing it in `changed_gates`."""
         self.gates[scope] = self.counters[gate.kind][gate.name].gate = gate
 
     def put_wide(self, change: BulkOperation) -> None:

@@ -14,9 +14,10 @@ _DEADLINE = "deadline"
 
 
 class Timers:
-    """A heap over three replicated tables. It is not replicated, and only the leader reads it.
+    """Orders job pauses, finish deadlines, and queue or namespace pauses by when they end.
 
-    Call `add` after storing a record. Items of changed or removed records are skipped.
+    The heap is not replicated, and only the leader reads it. Call `add` after storing a record.
+    Heap items of changed or removed records are skipped.
     """
 
     __slots__ = ("_deadlines", "_gates", "_heap", "_pauses")
@@ -45,11 +46,11 @@ class Timers:
         yield from self._gates.values()
 
     def next_ms(self) -> int | None:
-        """Nothing ends before this time (UTC milliseconds). None if nothing will."""
+        """The earliest time at which a record may end (UTC milliseconds); None if none will."""
         return self._heap[0][0] if self._heap else None
 
     def due(self, now_ms: int, limit: int) -> list[Timed]:
-        """The records whose time has passed, among the first `limit` items. They stay indexed."""
+        """The records that have ended, among the first `limit` heap items. They stay indexed."""
         found: dict[tuple[int, str, str], Timed] = {}
         for _ in range(limit):
             if not self._heap or self._heap[0][0] > now_ms:

@@ -6,11 +6,14 @@ import msgspec
 
 from tocsin_node.core.model import Record
 
-Halt = tuple[int, int]  # from and until, in cluster time
+Halt = tuple[int, int]  # start and end of a period in which a move stopped a namespace
 
 
 class Manifest(Record, frozen=True):
-    """The last piece of an export: what the target must know before it accepts the others."""
+    """Describes the data of a move, so that the target shard can decide whether to accept it.
+
+    The source shard sends it as the last piece.
+    """
 
     namespaces: tuple[str, ...]
     schema: int
@@ -25,12 +28,12 @@ class Manifest(Record, frozen=True):
 
 
 class Transfer(Record, frozen=True):
-    """The progress of one arriving copy."""
+    """How far this shard has come in receiving and installing the data of one move."""
 
     epoch: int
     count: int = 0  # how many pieces have been received
     digest: bytes = b""
-    manifest: Manifest | None = None  # set once it is verified
+    manifest: Manifest | None = None  # set once the received data is verified
     is_installing: bool = False
     piece: int = 0  # installing continues in the piece with this number, at byte `offset`
     offset: int = 0

@@ -1,4 +1,4 @@
-"""Counts what each namespace holds of the shared limits. The counts follow from the records."""
+"""Counts each namespace's usage of the shared limits. The counts are derived from the records."""
 
 from __future__ import annotations
 
@@ -29,15 +29,17 @@ class Usage:
     )
 
     def __init__(self) -> None:
-        self.payloads = Holdings()  # bytes of jobs, their past versions and triggered runs
+        self.payloads = Holdings()  # payload bytes of jobs, past versions and triggered runs
         self.checkpoints = Holdings()  # bytes
         self.calendars = Holdings()
         self.finished = Shelves()
         self.outputs = Shelves()
         self.output_bytes = 0
-        self.most_pending = -1, ""  # a cache: a log index, and who had the most pending runs then
+        # Caches the namespace with the most pending runs, as (log index when computed, namespace).
+        self.most_pending = -1, ""
         self._grown: dict[str, LeaseCounter] = {}  # namespaces that grew since the last `rank`
-        # Output size by run, grouped by the log index that ended the run's last attempt.
+        # The outputs that are not eviction candidates yet (see shelves.py). Holds each run's output
+        # size, grouped by the log index that ended the run's last attempt.
         self._unshelved: Buckets[int] = Buckets()
 
     @property
@@ -65,7 +67,7 @@ class Usage:
         self._grown.clear()
 
     def forget(self, scope: Scope) -> None:
-        """Removes the shelves, which are empty, of a namespace whose counter was removed."""
+        """Removes a namespace's empty lists of eviction candidates, once its counter is removed."""
         kind, name = scope
         if kind is ScopeKind.NAMESPACE:
             self._grown.pop(name, None)
@@ -123,14 +125,21 @@ class Usage:
         self.output_bytes -= size
 
     def oldest_outputs(self) -> tuple[list[str], int] | None:
-        """The sorted runs with the oldest outputs not on an eviction shelf, and their end index."""
+        """Finds the oldest outputs that are not eviction candidates yet.
+
+        Returns the sorted names of their runs, and the log index that ended those runs' last
+        attempts.
+        """
         if not self._unshelved:
             return None
         end_index = self._unshelved.first()
         return sorted(self._unshelved[end_index]), end_index
 
     def shelve_outputs(self, before_index: int) -> int:
-        """Shelves the oldest outputs if they are from before a log index. Returns how many."""
+        """Makes the oldest outputs eviction candidates, if they are from before `before_index`.
+
+        Returns how many it added.
+        """
         oldest = self.oldest_outputs()
         if oldest is None or oldest[1] >= before_index:
             return 0
@@ -138,7 +147,11 @@ class Usage:
         return len(self._unshelved.close(oldest[1]))
 
     def shelve_passed_outputs(self) -> None:
-        """Shelves the outputs from another shard that eviction's walk has already passed."""
+        """Makes the old outputs that a move has brought in candidates for eviction.
+
+        Eviction looks for candidates only from `outputs.next_index` on, so it would miss older
+        ones.
+        """
         self.rank()
         next_index = self.outputs.next_index
         while self.shelve_outputs(next_index):

@@ -19,7 +19,7 @@ Key = tuple[str, int]  # name of the job, and the version
 
 
 class PastVersion(msgspec.Struct, gc=False):
-    """A definition that a job had, and how many runs, ranges and spans refer to it."""
+    """A past definition of a job, and how many runs and ledger records refer to it."""
 
     spec: JobSpec
     uses: int
