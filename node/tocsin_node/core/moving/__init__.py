@@ -1,1 +1,1 @@
-"""The rules of a move of namespaces: at home, on its source and on its target."""
+"""The rules that the home, source and target shards apply when namespaces are moved."""

@@ -26,9 +26,10 @@ _UNDECIDED = (ArrivalStep.COPYING, ArrivalStep.VERIFIED)
 
 
 def begin(state: State, command: BeginArrival) -> Result:
-    """Records the move on its target. The namespaces' phase changes only when copying starts.
+    """Records the move on its target shard.
 
-    That may be minutes later.
+    The namespaces' `Ownership.phase` does not change until copying starts, which may be minutes
+    later.
     """
     if _arrival(state, command.epoch, *_UNDECIDED) is not None:
         return Applied(repeated=True)

@@ -66,7 +66,9 @@ def begin(state: State, command: BeginDeparture) -> Result:
             state.moves.put(failed)
             return Applied()
     if state.sharding.shard_id != HOME:
-        state.sharding.raise_index(command.epoch)  # as `AdoptNamespace` would have done
+        # Make this shard's later log indexes exceed the move's epoch. `AdoptNamespace` does the
+        # same for a placement, but it may not have arrived.
+        state.sharding.raise_index(command.epoch)
     _set_phase(state, departure, Phase.ACTIVE)
     state.moves.put(departure)
     return Applied()

@@ -1,4 +1,7 @@
-"""Records moves at home, and updates the directory when one has succeeded."""
+"""Records moves in the home shard, and updates its directory when a move succeeds.
+
+The directory lists the shard of each namespace.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,9 @@ def begin(state: State, command: BeginMove) -> Result:
     if (refused := cannot_begin(state, command)) is not None:
         return refused
     for placement in filter(None, map(state.sharding.directory.get, command.namespaces)):
-        if placement.epoch == state.index:  # placed by this entry, so the epochs would be equal
+        # This log entry also placed the namespace. The placement and the move would have the same
+        # epoch (log index), so shards could not tell which is newer.
+        if placement.epoch == state.index:
             return _just_placed(placement.namespace)
     for namespace in command.namespaces:
         if namespace not in state.sharding.directory:
@@ -54,7 +59,9 @@ def begin(state: State, command: BeginMove) -> Result:
             state.sharding.put(Placement(namespace, HOME, 0))
     what = command.namespaces, command.source, command.target, command.force
     state.moves.put(Move(state.index, *what, command.ties, command.job_count, state.time_ms))
-    state.moves.exclusive = None  # any lock that is still recorded has expired
+    # `exclusive` is the lock that keeps a move from overlapping with a backup, tzdata update or
+    # shard removal. `cannot_begin` found it free, so any record left here has expired.
+    state.moves.exclusive = None
     return Applied(state.index)
 
 

@@ -20,9 +20,11 @@ from tocsin_node.core.model import (
     TimeBase,
 )
 
-OLDEST_SNAPSHOT_VERSION = 5  # the first released one; never raise it
+OLDEST_SNAPSHOT_VERSION = 5  # the first released version; never raise it, as old data must load
 SNAPSHOT_VERSION = 5
-FORM = 7  # version of the exact encoding; nodes compare state digests only if it is equal
+# The version of the exact bytes that a state encodes to. Two nodes compare digests of their state
+# only if they have the same `FORM`.
+FORM = 7
 
 _T = TypeVar("_T")
 
@@ -36,7 +38,9 @@ class _Jobs(Record, frozen=True):
     name: list[str]
     uid: list[int]
     version: list[int]  # offset from uid
-    template: list[int]  # numbered in order of first use
+    # Each job's template (its definition without the payload), as a position among the snapshot's
+    # templates, which are numbered in order of first use.
+    template: list[int]
     create_time_ms: list[int]
     update_time_ms: list[int]  # offset from create_time_ms
     anchor_time_ms: list[int]  # offset from create_time_ms
@@ -116,7 +120,10 @@ class _Head(Record, frozen=True):
 
 
 class _Section(Record, frozen=True):
-    """Every chunk after the first: rows of one section, in the order of `Captured.chunks`."""
+    """A snapshot chunk other than the first. It holds rows of the section called `name`.
+
+    `Captured.chunks` defines the order of the sections.
+    """
 
     name: str
     rows: msgspec.Raw

@@ -76,7 +76,8 @@ def restore_chunks(
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            state.begin_entry(state.index, state.time_ms)  # frees the changes that loading recorded
+            # Loading filled the lists of what the current entry has changed. This clears them.
+            state.begin_entry(state.index, state.time_ms)
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
             return state
@@ -185,7 +186,7 @@ def _load_jobs(state: State, rows: _Jobs) -> None:
 
 
 def _sums(bases: list[int], since: list[int]) -> list[int]:
-    """Adds offsets to a column. Where the offset is 0, it reuses the object."""
+    """Adds offsets to a column. A zero offset reuses the integer object, which saves memory."""
     if since == [0]:
         return bases
     both = zip(bases, expand(since, len(bases)), strict=True)
@@ -194,7 +195,8 @@ def _sums(bases: list[int], since: list[int]) -> list[int]:
 
 def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
     name, version, spec = row
-    state.versions[name, version] = PastVersion(spec, 0)  # uses are counted as they are loaded
+    # The use count starts at 0, and rises as the runs and ledgers that refer to it are loaded.
+    state.versions[name, version] = PastVersion(spec, 0)
     state.usage.payloads.add(namespace_of(name), len(spec.payload))
     use_calendars(state, spec, +1)
 
@@ -202,7 +204,7 @@ def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
 def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
     before: tuple[object, ...] | None = None
     for name, floor_ms, ranges, spans in rows:
-        if before != (floor_ms, ranges, spans):  # equal ledgers are shared
+        if before != (floor_ms, ranges, spans):  # consecutive equal ledgers share one object
             before = floor_ms, ranges, spans
             ledger = Ledger(floor_ms, spans, SHARED)
             ledger.fill(ranges)
@@ -232,7 +234,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
             use_version(state, run)
         if (child := run.origin.child) is not None:
             state.families.put_child(run)
-            if child.parent not in state.runs:  # a parent precedes its children
+            # Parents are loaded before their children, so a missing parent has been evicted.
+            if child.parent not in state.runs:
                 state.families.orphans[child.parent] = None
         if run.state not in FINAL_STATES:
             ENTER[run.stage.state](state, own, run)

@@ -137,7 +137,7 @@ class Table(NamedTuple):
 
     name: str
     row_type: Any
-    rows: Callable[[State], Iterable[Any]]  # in an order that follows from the log
+    rows: Callable[[State], Iterable[Any]]  # reads the rows, in the same order on every replica
     load: Callable[[State, Any], None]  # loads one row
 
 

@@ -32,7 +32,8 @@ from tocsin_node.core.store.state import State
 CHUNK_BYTES = 1024 * 1024  # a chunk with more is split, unless it is a single row
 CHUNK_ROWS = 500  # about 100 KB, and 0.2 ms to encode
 BLOCK_ROWS = 20 * CHUNK_ROWS  # rows copied in one step
-COPIED_AT_ONCE = 10_000  # references per step; 10 to 20 ns each, or 1 us on a CPU cache miss
+# How many references one step copies. Each takes 10 to 20 ns, or 1 us on a CPU cache miss.
+COPIED_AT_ONCE = 10_000
 
 _T = TypeVar("_T")
 
@@ -44,7 +45,10 @@ class Encoder:
         self._schema = schema
 
     def section(self, name: str, rows: list[Any]) -> Iterator[bytes]:
-        """Encodes up to `CHUNK_ROWS` rows outside a snapshot. Jobs include their definitions."""
+        """Encodes up to `CHUNK_ROWS` rows of a section, for a move rather than a whole snapshot.
+
+        Rows of jobs are preceded by the definitions that they use.
+        """
         if name == "jobs":
             templates = _Templates()
             yield from self._encode_all("templates", templates.add(rows))
@@ -211,14 +215,16 @@ class _Rows:
 
 
 class _Templates:
-    """Numbers the templates of a snapshot in order of first use."""
+    """Numbers a snapshot's templates (job definitions without payloads) in order of first use."""
 
     def __init__(self) -> None:
-        self._by_id: dict[int, int] = {}  # the captured jobs keep each object alive
+        # Template numbers by `id()`. The ids stay valid, because the captured jobs keep the
+        # templates alive.
+        self._by_id: dict[int, int] = {}
         self._by_value: dict[JobSpec, int] = {}
 
     def add(self, jobs: list[Job]) -> list[JobSpec]:
-        """Numbers the templates of some jobs, and returns the new ones."""
+        """Numbers the jobs' templates, and returns those that had no number before."""
         new: list[JobSpec] = []
         for job in jobs:
             template = job.template

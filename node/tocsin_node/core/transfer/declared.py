@@ -51,14 +51,16 @@ SECTIONS = {
     "ownership": LOCAL,
     "pauses": MOVED,
     "principals": COPIED,
-    "released_finished": LOCAL,  # the target's eviction spares and releases the runs again
+    "released_finished": LOCAL,  # the target shard works out its own eviction order
     "released_outputs": LOCAL,
     "reported": MOVED,
     "request_floors": MOVED,
     "requests": MOVED,
     "reruns": MOVED,
     "results": MOVED,
-    "results_since": LOCAL,  # it becomes the floor of each moved job's results
+    # The time at which this shard began to record results is not copied. It is stored as
+    # `Results.floor_ms` of each moved job that is older.
+    "results_since": LOCAL,
     "runs": MOVED,
     "shard": LOCAL,
     "shards": COPIED,
@@ -74,11 +76,12 @@ SECTIONS = {
     "transfers": LOCAL,
     "versions": MOVED,
     "wide": MOVED,
-    "zone_rules": MOVED,  # those in use; the source keeps them too
+    "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
     "zones": MOVED,
 }
 
-# A part with public fields of its own lists each as `part.field`, unless all of it is derived.
+# If an attribute of `State` has public fields of its own, each is listed as `attribute.field`,
+# unless all of them are derived.
 FIELDS = {
     "access.admin_events": LOCAL,
     "access.admin_evicted_sequence": LOCAL,
@@ -162,7 +165,7 @@ FIELDS = {
     "roster.held": DERIVED,
     "roster.hosts": MOVED,
     "run_drops_left": LOCAL,
-    "run_indexes": DERIVED,  # apart from the ledgers
+    "run_indexes": DERIVED,  # except for the ledgers that they hold, which move
     "runs": MOVED,
     "runs_by_job": DERIVED,
     "schema": LOCAL,
@@ -191,7 +194,7 @@ FIELDS = {
     "transfers.pieces": LOCAL,
     "transfers.purging": DERIVED,
     "tzdata": LOCAL,
-    "usage": DERIVED,  # apart from the shelves, which are local
+    "usage": DERIVED,  # except for the lists of eviction candidates, which are LOCAL
     "versions": MOVED,
     "waiting": DERIVED,
     "wide": MOVED,

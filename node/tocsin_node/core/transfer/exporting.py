@@ -1,7 +1,8 @@
-"""Reads the state of sealed namespaces, in slices, as pieces of bounded size.
+"""Exports the data of namespaces that a move has frozen (sealed), as pieces of bounded size.
 
-Joined together, the pieces form a stream of units, each prefixed with its length in four bytes. The
-last piece is the manifest. A unit is a list of snapshot chunks that one entry installs together.
+Joined together, the pieces form a stream of "units", each prefixed with its length in four bytes. A
+unit is a list of snapshot chunks that one log entry installs together. The last piece is the
+`Manifest`.
 
 Eviction continues while the export is read. Each job is therefore read at one instant, with its
 runs, ledger, versions and results. The markers of how much was evicted are read after the records
@@ -43,8 +44,9 @@ from tocsin_node.core.store.usage import output_size
 
 PIECE_BYTES = 256 * 1024
 UNIT_ROWS = 500
-UNIT_BYTES = 256 * 1024  # of payloads and other large values; one row may have more
-SCAN_STEP = 5_000  # names that are tested between two pauses
+# The limit on payloads and other large values in one unit. A single row may exceed it.
+UNIT_BYTES = 256 * 1024
+SCAN_STEP = 5_000  # how many names are checked before the caller gets a chance to pause
 LENGTH_BYTES = 4
 
 RESERVED = tuple(
@@ -52,7 +54,8 @@ RESERVED = tuple(
     for each in shares.RESOURCES
     if each.replicated and each.when_full is shares.WhenFull.REFUSE
 )
-# The subject of a request about many jobs or runs, such as `3+ 1JOB_EXISTS` or `swept 5 5`.
+# Matches the `Request.subject` of a request that affected many jobs or runs. Such a subject is a
+# summary of counts instead of a name, such as `3+ 1JOB_EXISTS` or `swept 5 5`.
 _ABOUT_MANY = re.compile(r"\d+([+~=A-Z]|$)|(sweeping|swept) ")
 _PAUSE = b""
 _T = TypeVar("_T")
@@ -80,11 +83,13 @@ _OF_JOBS = (
     "streaks",
     "dropped_events",
 )
-_AFTER_JOBS = ("failing", "reported")  # they are kept only while there are subscriptions
+# These sections are installed after all jobs, because the state discards them while it has no
+# subscriptions.
+_AFTER_JOBS = ("failing", "reported")
 
 
 def export(state: State, namespaces: Collection[str]) -> Iterator[bytes]:
-    """Yields the pieces of sealed namespaces. An empty value only lets the caller pause."""
+    """Yields the pieces of the export. An empty value is no piece: it lets the caller pause."""
     reader, pending = _Reader(state, namespaces), bytearray()
     for unit in reader.units():
         if unit:
@@ -109,7 +114,7 @@ def is_own_request(request: Request) -> bool:
 
 
 class _Reader:
-    """One pass over the state. Its methods yield units, and pauses."""
+    """Reads the state once. Its methods yield units, or `_PAUSE` where the caller may pause."""
 
     def __init__(self, state: State, namespaces: Collection[str]) -> None:
         self._state = state
@@ -207,7 +212,7 @@ class _Reader:
         self._finished[run.end_index].append(run.name)
 
     def _read_job(self, job: Job, rows: dict[str, list[Any]]) -> None:
-        """Collects references to all that belongs to a job, without a pause."""
+        """Adds a job and all its records to `rows`. It never pauses, so they are consistent."""
         state, name = self._state, job.name
         rows["jobs"].append(job)
         versions: dict[int, None] = {job.version: None}
@@ -259,7 +264,7 @@ class _Reader:
         yield from self._section(name, found)
 
     def _requests(self) -> Iterator[bytes]:
-        """Exports the namespaces' requests, and any of no namespace that may affect them."""
+        """Exports the namespaces' requests, and requests of no namespace that may affect them."""
         requests, found = self._state.requests, list[tuple[str, Request]]()
         for name in sorted(filter(self._may_concern, requests.owners)):
             ids = list(owner.ids) if (owner := requests.owners.get(name)) is not None else []
@@ -283,7 +288,11 @@ class _Reader:
         return namespace_of(subject) in self._namespaces or bool(_ABOUT_MANY.match(subject))
 
     def _shared(self) -> Iterator[bytes]:
-        """Exports the namespaces' limits, evictions and halts, and the hosts and zones they use."""
+        """Exports the namespaces' remaining records, and the hosts and time zones that they use.
+
+        Those records are their limits, their eviction markers, and the periods when moves stopped
+        them.
+        """
         state, names = self._state, self._namespaces
         gates = [state.gates.get((ScopeKind.NAMESPACE, name)) for name in names]
         queues = [state.gates.get((ScopeKind.QUEUE, name)) for name in self._queues]

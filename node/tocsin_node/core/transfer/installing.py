@@ -1,7 +1,8 @@
-"""Merges a verified copy into the state, a few units per entry, with the snapshot's loaders.
+"""Installs the verified data of a move on the target shard, a bounded part per log entry.
 
-After each step the state is one that a snapshot can hold. Eviction waits until the last step,
-because it would remove runs and versions that later units refer to.
+It reuses the snapshot loaders. After each step, the state is consistent enough to be saved in a
+snapshot. Eviction waits until the last step, because it would remove runs and versions that the
+remaining data refers to.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ STEP_BYTES = 512 * 1024
 
 # Installs the decoded rows of a section, given its name.
 _Installer = Callable[[State, Transfer, str, Any], None]
-# Sections that no snapshot has.
+# The row types of the sections that occur only in moves, and not in snapshots.
 _ROW_TYPES: dict[str, Any] = {
     "outputs": list[str],
     "queue_levels": list[ScopeLimits],
@@ -143,7 +144,7 @@ def _finished(state: State, transfer: Transfer, name: str, rows: list[str]) -> N
 
 
 def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> None:
-    """Orders the arrived outputs for eviction by their own age, instead of their runs' order."""
+    """Queues the moved runs' outputs for eviction by when each run's last attempt ended."""
     shelves = state.usage.outputs
     for run in map(state.runs.__getitem__, rows):
         if (end_index := run.attempts[-1].end_index) < shelves.next_index:
@@ -186,7 +187,7 @@ def _request_floor(state: State, transfer: Transfer, name: str, rows: list[int])
 
 
 def _queue_levels(state: State, transfer: Transfer, name: str, rows: list[ScopeLimits]) -> None:
-    """Copies the levels of the queues' token buckets, which only the source has drawn from."""
+    """Copies what is left of each queue's rate limit, since only the source shard was using it."""
     for gate in rows:
         scope = gate.kind, gate.name
         if (own := state.gates.get(scope)) is not None and own.version == gate.version:

@@ -35,7 +35,7 @@ def has_data(state: State, namespace: str) -> bool:
 
 
 def purge_step(state: State, namespace: str) -> bool:
-    """Removes a bounded part of a namespace's outdated data. True when none is left."""
+    """Removes part of the data of a namespace that this shard no longer owns. True when done."""
     record = state.sharding.ownership.get(namespace)
     if record is None or record.phase in (Phase.ACTIVE, Phase.QUIET, Phase.SEALED):
         return True
@@ -88,7 +88,10 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
 
 
 def _remove_jobs(state: State, namespace: str) -> Iterator[None]:
-    """Removes the newest job first. The jobs are searched once, since no index has their names."""
+    """Removes a namespace's jobs, newest first.
+
+    No index lists jobs by namespace, so their names are found by one scan and then cached.
+    """
     cache = state.transfers.purging
     if namespace not in cache and namespace in state.jobs_by_namespace:
         prefix = f"{namespace}/"

@@ -1,4 +1,4 @@
-"""Stores the pieces of an arriving copy, and decides whether this shard can take it."""
+"""Stores the pieces of a move's data on the target shard, and checks that it can accept them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def chain(digest: bytes, piece: bytes) -> bytes:
 
 
 def stage(state: State, epoch: int, number: int, piece: bytes) -> Rejected | None:
-    """Stores the next piece. Number 0 begins the copy again, unless it is verified."""
+    """Stores the next piece. Piece 0 restarts the copy, unless the copy is already verified."""
     transfers = state.transfers
     if is_verified(state, epoch):
         return None
@@ -79,14 +79,17 @@ def verify(state: State, epoch: int, digest: bytes) -> Rejected | None:
 
 
 def discard(state: State, epoch: int) -> None:
-    """Removes a staged copy and its reservation. One that is being installed must be completed."""
+    """Removes a received copy, and frees the room that was reserved for it.
+
+    It does nothing once installing has begun, because an installation must be completed.
+    """
     transfer = state.transfers.incoming.get(epoch)
     if transfer is not None and not transfer.is_installing:
         state.transfers.drop(epoch)
 
 
 def _other_schema(state: State, manifest: Manifest) -> Rejected:
-    """Rejects a copy of another schema as retryable, since both shards may be upgrading."""
+    """Rejects data written under another schema. A retry may work, as shards upgrade separately."""
     message = (
         f"shard {state.sharding.shard_id} cannot take the move: it uses schema {state.schema}, "
         f"and the source {manifest.schema}; finish the upgrade"
