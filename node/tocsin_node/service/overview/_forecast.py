@@ -23,7 +23,9 @@ class Forecast(OccurrenceCounter):
         self._counts = [0] * MINUTES
         self._queues: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._queue_totals = Counter[str]()
-        self._largest = [(0, "")] * MINUTES  # each minute's largest contribution, and its job
+        # For each minute, the largest count that `_count` added at once, and one of the jobs behind
+        # it.
+        self._largest = [(0, "")] * MINUTES
 
     def _label(self, job: Job) -> str:
         return job.template.queue

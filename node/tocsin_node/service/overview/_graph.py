@@ -1,4 +1,4 @@
-"""Fills in a job graph: the state of each job at the times that match the chosen one."""
+"""Fills in a dependency graph with each job's state for the period that the caller chose."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from tocsin_node.planning.needs import Judge
 from tocsin_node.service._convert import put_time
 
 JOBS_DEFAULT, JOBS_MAX = 100, 500
-TIMES_MAX = 2_000  # most times, and most runs, examined for one job
+TIMES_MAX = 2_000  # the limit on nominal times, and on runs, that are examined for one job
 ALL_TIMES_MAX = 50_000
 TIMES_PER_STEP = 32
 
-# A job with several times in the graph shows whichever of their states comes first here.
+# When the graph covers several nominal times of one job, they may be in different states. The job
+# shows the state that comes first in this list.
 ORDER = (
     "failed",
     "cancelled",
@@ -121,7 +122,10 @@ def _newest_run(
 def _results(
     state: State, member: Member, span: Span, most: int, results: list[_Found]
 ) -> Iterator[None]:
-    """Appends a result for each time, oldest first, and stops soon after `most`."""
+    """Appends to `results` the job's state at each nominal time in `span`, oldest first.
+
+    It stops soon after it has found `most` results.
+    """
     job, runs = member.job, dict[int, Run]()
     for count, run in enumerate(_runs(state, job, TIMES_MAX), start=1):
         period = run.origin.period

@@ -12,11 +12,13 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 
 COLUMNS_MAX, ROWS_MAX = 24, 50
-_FAILED, _UNFINISHED, _SUCCEEDED = range(3)  # ranks; rows of lower rank are kept first
+# The priority of a row when the grid has more than `ROWS_MAX`. Lower values are shown in
+# preference.
+_FAILED, _UNFINISHED, _SUCCEEDED = range(3)
 
 
 def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[None]:
-    """Fills in the grid, yielding after each child."""
+    """Fills in the grid. It yields after each child, so that the caller can pause."""
     own = state.run_indexes.get(job.name)
     newest = [state.runs[name] for name in islice(reversed(own.runs), COLUMNS_MAX)] if own else []
     parents = [run for run in reversed(newest) if run.is_parent]

@@ -11,11 +11,13 @@ from google.protobuf.message import Message
 from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 
-QUICK_MS = 20  # a scan this short is repeated for every caller
+QUICK_MS = 20  # a scan that took at most this long is run again for every caller
 REST_FACTOR = 20  # a longer scan's result is reused for this many times its duration
 REST_MAX_MS = 60_000
-OUTDATED_MS = 120_000  # a caller waits for a new result rather than take one this old
-WAIT_S = 2.0  # below the time after which a client tries another node
+OUTDATED_MS = 120_000  # if the cached result is older than this, the caller waits for a new one
+# How long a caller waits for a scan. It is less than the time after which a client tries another
+# node.
+WAIT_S = 2.0
 RESULTS_MAX = 256
 
 

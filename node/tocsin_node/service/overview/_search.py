@@ -28,7 +28,7 @@ class SearchTexts:
 
     def __init__(self) -> None:
         self._bounds = ["", _END]
-        self._texts: dict[str, str] = {}  # by lower bound
+        self._texts: dict[str, str] = {}  # each range's text, by the range's lower bound
 
     def on_changes(self, changes: Changes) -> None:
         if changes.restored or len(self._bounds) > 2 + len(changes.state.jobs):
@@ -45,7 +45,11 @@ class SearchTexts:
         prefixes: Sequence[str],
         after: str,
     ) -> Iterator[list[str]]:
-        """Yields, in order, the names with one of the prefixes that may contain all the words."""
+        """Yields batches of candidate job names for a search, in order.
+
+        Each name starts with one of `prefixes`. A range is skipped if its text lacks any of
+        `words`. The caller must still check each yielded job against the words.
+        """
         for prefix in prefixes:
             cursor = max(prefix, after)
             while cursor < prefix + _END:

@@ -22,7 +22,9 @@ HOUR_MS = 3_600_000
 HOURS = 24
 EXAMPLES = 5
 GROUPS_SHOWN = 10
-GROUPS_MAX = 5_000  # further distinct errors get no group, but their jobs count as failing
+# The most groups of similar errors. A job with a further kind of error is in no group, but still
+# counts as failing.
+GROUPS_MAX = 5_000
 NAMES_MAX = 1_000
 MESSAGE_CHARS = 200
 
@@ -55,7 +57,10 @@ class Summary:
         self._late: list[Run] = []
 
     def scan(self, jobs: Iterable[Job]) -> Iterator[None]:
-        """Yields after each job and run; the state may change meanwhile."""
+        """Adds the jobs and their runs to the summary.
+
+        It yields after each one so that the caller can pause, and the state may change meanwhile.
+        """
         for job in jobs:
             self._add_job(job)
             for name in tuple(self._state.runs_by_job.get(job.name, ())):

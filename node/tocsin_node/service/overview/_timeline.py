@@ -14,7 +14,9 @@ from tocsin_node.planning.planner import latest_time
 from tocsin_node.service import _convert
 from tocsin_node.service.overview._runs import run_summary
 
-EXPANDED_MAX = 20  # a ledger range with more occurrences and no runs stays one entry
+# A ledger range of occurrences without runs of their own is shown as a single entry if it has more
+# than this many.
+EXPANDED_MAX = 20
 
 
 def entries(
