@@ -7,15 +7,22 @@ from typing import Annotated
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record
 
-ROOT = "root"  # the principal of the tokens in `auth.admins`
+ROOT = "root"  # the principal that root tokens (`auth.admins` in the cluster file) act as
 TOKEN_ID_LENGTH = 16
 SIGNED_IN_PREFIX = "oidc:"  # begins the name of each single sign-on principal
-PLACEHOLDER = "{namespace}"  # in a binding, captures a namespace from a claim for use in its roles
-GROUP = ""  # the claim name that means "the claim in which the issuer lists groups"
+# In a `Binding` condition, this matches a namespace name in the claim's value. The binding's roles
+# can then use that name.
+PLACEHOLDER = "{namespace}"
+# Used as a claim name in a `Binding`, this stands for the claim in which the issuer lists a user's
+# groups.
+GROUP = ""
 
 
 def team_of(principal: str) -> str:
-    """The namespace of a principal named `NAMESPACE:name`, whose owners manage it; otherwise ""."""
+    """The namespace in a principal's name of the form `NAMESPACE:name`; otherwise "".
+
+    The owners of that namespace manage the principal.
+    """
     team, colon, _ = principal.partition(":")
     return team if colon and team != "oidc" else ""  # `oidc:` marks single sign-on
 
@@ -34,7 +41,8 @@ class Token(Record, frozen=True):
     principal: str
     expire_time_ms: int = 0  # 0: never
     create_time_ms: int = 0
-    parent: str = ""  # for a login session, the id of the token that opened it
+    # If this token belongs to a login session, the id of the token that was used to log in.
+    parent: str = ""
     revoked: bool = False
     suspended: bool = False  # set by a restore; cleared when the token is applied again
     # Set if `ApplyAccess.prune` revoked the token: until when it can be reinstated, and the roles
@@ -59,11 +67,14 @@ class Token(Record, frozen=True):
 
 
 class NamespacePolicy(Record, frozen=True):
-    """The grants and quotas of a namespace. A quota of 0 means none; see shares.py."""
+    """The queues and fence prefixes that a namespace may use, and its quotas.
+
+    A quota of 0 means that there is no quota; see shares.py.
+    """
 
     name: str
     queues: tuple[str, ...] = ()  # sorted
-    fence_prefixes: tuple[str, ...] = ()  # sorted; in addition to `<name>/`
+    fence_prefixes: tuple[str, ...] = ()  # sorted; the prefix `<name>/` is always allowed too
     max_jobs: int = 0
     max_pending_runs: int = 0
     max_priority: Annotated[int | None, Since(6)] = None  # caps the effective priority of its runs
@@ -97,7 +108,7 @@ class Binding(Record, frozen=True):
 
 
 class BoundRoles(Record, frozen=True):
-    """The roles that one revision of a binding gave a session."""
+    """The roles that a session received from one `Binding`, and that binding's revision."""
 
     binding: str
     revision: int

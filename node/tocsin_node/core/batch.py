@@ -30,14 +30,14 @@ from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import AttemptOutcome
 
 MARK = b"\xc1"  # a byte that MessagePack never uses
-COMMANDS_MAX = 1_000  # per pack; bounds the time to apply it
-BYTES_MAX = 64 * 1024  # of one pack, unless it is a single command
+COMMANDS_MAX = 1_000  # the most commands in one pack, which bounds the time to apply it
+BYTES_MAX = 64 * 1024  # the size limit of a pack; a single command may exceed it
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Base class of the groups: sequences of similar commands that are stored by column."""
+    """Base class of groups. A group stores similar commands with one list per varying field."""
 
 
 class Commands(Group, frozen=True, tag=0):
@@ -57,7 +57,7 @@ class Fires(Group, frozen=True, tag=1):
     versions: list[int]
 
     def marks(self) -> list[int]:
-        """The mark that the leader saw for each job."""
+        """Each job's mark (the time up to which it was decided) when the leader planned this."""
         return [self.mark_time_ms] * len(self.names)
 
     def commands(self) -> list[Fire]:
@@ -77,7 +77,7 @@ class MixedFires(Fires, frozen=True, tag=80):
 
 
 class Grants(Group, frozen=True, tag=2):
-    """Grants to one worker process."""
+    """`Grant` commands that lease runs to the same worker process."""
 
     worker_id: str
     instance_id: str
@@ -85,7 +85,7 @@ class Grants(Group, frozen=True, tag=2):
 
 
 class Successes(Group, frozen=True, tag=3):
-    """Reports of success."""
+    """`Complete` commands that each report a successful attempt."""
 
     runs: list[str]
     tokens: list[int]
@@ -177,7 +177,7 @@ def _pieces(
 
 
 def _size_bytes(command: Command) -> int:
-    """Estimates a command's size in a pack. The estimate is close for those that can be large."""
+    """Estimates a command's size in a pack, most closely for the kinds that can be large."""
     if isinstance(command, Complete):
         output = len(command.result) + len(command.error_message) + len(command.details)
         return 40 + len(command.run) + output

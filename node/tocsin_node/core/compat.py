@@ -36,11 +36,14 @@ class _Added(NamedTuple):
 
 class _Layout(NamedTuple):
     added: tuple[_Added, ...]  # last field first
-    nested: tuple[int, ...]  # positions of fields that may contain added fields
+    nested: tuple[int, ...]  # positions of fields that may contain records with `Since` fields
 
 
 def trimmed(value: Any, schema: int = FIRST_RELEASED_SCHEMA) -> Any:
-    """Returns a value for encoding, without trailing fields newer than `schema` at default."""
+    """Prepares a value for encoding, so that a node with an older schema can read it.
+
+    It omits each record's trailing fields that are newer than `schema` and have their defaults.
+    """
     kind: Any = type(value)
     if kind is tuple or kind is list:
         if _SCALARS.issuperset(map(type, value)):
@@ -75,7 +78,7 @@ def required_schema(value: Any) -> int:
 
 
 def for_schema(record: _S, schema: int) -> _S:
-    """The record with its own fields that are newer than `schema` reset to their defaults."""
+    """Resets the record's fields that are newer than `schema`. Nested records are not changed."""
     kind: Any = type(record)
     layout = _layout(kind)
     if layout is None:

@@ -22,7 +22,7 @@ class Copied(Record, frozen=True):
 
 
 class Row(Record, frozen=True):
-    """A record of a copied table, encoded; None removes it."""
+    """One encoded record of a shared table. If `data` is None, the record is to be removed."""
 
     table: str
     key: str

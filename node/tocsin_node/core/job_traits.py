@@ -15,17 +15,20 @@ from tocsin_node.core.model import JobSpec
 
 class Trait(enum.Flag):
     NONE = 0
-    # Affects the runs themselves. After it changes, an older run neither covers new occurrences
-    # nor keeps its checkpoint.
+    # The field affects what a run does. After it changes, a run of the old definition neither
+    # covers new occurrences nor keeps its checkpoint.
     EXECUTION = enum.auto()
-    # Refers to other stored objects, so the job is checked and indexed on its own, not in a batch.
+    # The field refers to other stored objects, so the job is checked and indexed on its own, not in
+    # a batch.
     LINK = enum.auto()
-    # Holds names relative to the job's namespace, so its validation cannot be cached.
+    # The field holds names that are relative to the job's namespace, so the result of validating it
+    # cannot be cached.
     RELATIVE = enum.auto()
-    # Moves or drops occurrences, so the job cannot share a plan with others of the same schedules.
+    # The field moves or drops occurrences, so the job's next time cannot be copied from another job
+    # with the same schedules.
     OWN_PLAN = enum.auto()
-    # Can hold back a due run in a way that the dispatcher does not predict, so the run is not
-    # granted in the entry that creates it.
+    # The field can keep a due run from starting in a way that the leader's dispatcher does not
+    # predict. The run is therefore not granted in the same log entry that creates it.
     GATE = enum.auto()
 
 

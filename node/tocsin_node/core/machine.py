@@ -152,8 +152,10 @@ from tocsin_node.core.rules.sharding import (
 from tocsin_node.core.store.results import begin_results
 from tocsin_node.core.store.state import State
 
-_KEEPS_RULES = SetZones.schema  # from this schema, only BeginTzdata changes `state.tzdata`
-IN_FLIGHT_MAX = 1_000  # run names kept in the record of a restore
+# From this schema on, the state stores time zone rules, and only `BeginTzdata` changes
+# `state.tzdata` once it is set.
+_KEEPS_RULES = SetZones.schema
+IN_FLIGHT_MAX = 1_000  # the most names of leased runs that a `Restored` record lists
 
 
 def apply_entry(
@@ -244,7 +246,8 @@ def _begin_term(state: State, command: BeginTerm) -> Result:
     state.limits = command.limits
     state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
     if state.schema < _KEEPS_RULES or not state.tzdata:
-        # Existing plans used the newest leader's tzdata, so an older leader must not lower it.
+        # Existing jobs were planned with the newest tzdata release that any leader has had, so a
+        # leader with an older release must not lower `state.tzdata`.
         state.tzdata = max(state.tzdata, command.tzdata, key=release_order)
     return Applied()
 
@@ -266,7 +269,8 @@ def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
     state.incarnation = command.incarnation
     if command.restored:
         access.suspend_tokens(state)
-        held = tuple(sorted(state.leases))  # a restored replica has them in another order
+        # Sort the leases, because a replica that loaded a snapshot stores them in another order.
+        held = tuple(sorted(state.leases))
         state.restored = Restored(state.index, state.time_ms, len(held), held[:IN_FLIGHT_MAX])
         for name in held:
             runs.end_lease(state, state.runs[name], "the cluster was restored from a backup")

@@ -19,7 +19,7 @@ from tocsin_node.core.compat import Since
 DEFAULT_NAMESPACE = "default"
 SECOND_MS = 1_000
 DAY_MS = 24 * 3_600 * SECOND_MS
-CHILDREN_MAX = 10_000  # of one run
+CHILDREN_MAX = 10_000  # the most children that one parent run may have
 CHILD_MARK = "@"  # a child is named {parent}@{part or host}
 
 
@@ -95,11 +95,11 @@ class Outcome(enum.StrEnum):
 
 
 class Condition(enum.StrEnum):
-    """Which final states of an upstream run start a dependant."""
+    """How an upstream job's run must end for it to start the job that runs `after` it."""
 
     SUCCESS = "success"
     FAILURE = "failure"
-    ANY = "any"  # cancelled ones too
+    ANY = "any"  # any final state, including CANCELLED
 
 
 class After(Record, frozen=True):
@@ -110,7 +110,7 @@ class After(Record, frozen=True):
 
 
 class Need(Record, frozen=True):
-    """Makes each scheduled run of a job wait for the matching times of another one."""
+    """Makes each scheduled run of a job wait for another job's runs for the same period."""
 
     job: str
     only_last: bool = False  # wait only for the newest upstream occurrence, not all in the period
@@ -134,7 +134,8 @@ class EventKind(enum.StrEnum):
     SUMMARY = "summary"  # a batch of other events; it cannot be subscribed to
 
 
-# The events stored for a subscription that names none. It also receives `OPT_IN_EVENTS`.
+# The events that are stored for a subscription that lists no events itself. Such a subscription
+# also receives `OPT_IN_EVENTS`.
 DEFAULT_EVENTS = (
     EventKind.ALERT_CLEARED,
     EventKind.ALERT_RAISED,
@@ -225,9 +226,10 @@ class Schedule(Record, frozen=True):
     # The tzdata release of the zone rules that it was planned with; see rules/zones.py. Empty if it
     # depends on no rules, or was stored before rules were recorded.
     rules: str = ""
-    # Corrections after a tzdata update, as sorted UTC seconds. `decided_s` must not fire, because
-    # their local times already have. `late_s` must fire, because the update moved their local times
-    # into the past.
+    # A tzdata update can shift a local time across the job's mark. These two fields correct for
+    # that, as sorted UTC seconds. The times in `decided_s` must not fire, because their local times
+    # already fired under the old rules. The times in `late_s` must still fire, although the update
+    # moved them into the past.
     decided_s: tuple[int, ...] = ()
     late_s: tuple[int, ...] = ()
     # The job's mark and the old tzdata release from which those corrections were computed.
@@ -284,7 +286,7 @@ class OnExcluded(enum.StrEnum):
     """How to handle an occurrence whose nominal time is excluded."""
 
     SKIP = "skip"
-    NEXT = "next"  # due at the next instant that is not excluded
+    NEXT = "next"  # delay the run until the next instant that is not excluded
 
 
 class WideKind(enum.StrEnum):
@@ -300,7 +302,9 @@ class BulkOperation(Record, frozen=True):
 
     id: int  # log index of the entry that began it
     kind: WideKind
-    subject: str  # a calendar's name, a tzdata release, or a backfill's `Order`
+    # What the operation applies to: a calendar's name, a tzdata release, or a backfill's job and
+    # parameters (an encoded `Order`).
+    subject: str
     time_ms: int  # when it began; occurrences up to this time follow the old plan
     total: int  # jobs or runs affected, as counted at the start
     done: int = 0  # how many are finished
@@ -317,7 +321,7 @@ class RetryPolicy(Record, frozen=True):
 
 
 class Param(Record, frozen=True):
-    """A value that a trigger may set. Values are text; `tocsin.params` gives them meaning."""
+    """A job parameter that a trigger may set. Values are text, which `tocsin.params` parses."""
 
     name: str
     type: str = "STRING"
@@ -337,7 +341,8 @@ class FanOut(Record, frozen=True):
     max_parallel: int = 0  # limit on the job's concurrently running children; 0: none
     tolerate: int = 0  # how many children may fail or be cancelled in a successful run
     host_wait_ms: int = 0
-    jitter_ms: int = 0  # window for a per-host delay, used instead of delaying the parent
+    # Each host's child is delayed by up to this long. The parent run is not delayed.
+    jitter_ms: int = 0
 
 
 class JobSpec(Record, frozen=True):
@@ -358,7 +363,7 @@ class JobSpec(Record, frozen=True):
     attempt_timeout_ms: int = DAY_MS
     priority: int = 5
     labels: tuple[tuple[str, str], ...] = ()  # sorted by key
-    start_deadline_ms: int | None = None  # a run must start within this of its due time
+    start_deadline_ms: int | None = None  # how long after its due time a run may still start
     max_runs: int = 0  # limit on `Job.run_count`; 0: none
     max_concurrent_runs: int = 0  # 0: any number
     concurrency_key: str = ""  # shared by jobs of one namespace
@@ -371,11 +376,13 @@ class JobSpec(Record, frozen=True):
     notify: Notify | None = None  # set for a subscription; see rules/notifications.py
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished runs to keep; 0: `Limits.runs_per_job`
-    # How many attempts of a run a draining worker may stop without using up `max_attempts`.
+    # How many of a run's attempts may be stopped by a worker that is shutting down (draining)
+    # without counting toward `max_attempts`.
     uncounted_drains: Annotated[int, Since(6)] = 0
     # A run is overdue this long after its nominal time; 0: no deadline.
     finish_within_ms: Annotated[int, Since(6)] = 0
-    pause_after_failures: Annotated[int, Since(6)] = 0  # failed runs in a row; 0: never
+    # Pause the job after this many failed runs in a row. 0 means never.
+    pause_after_failures: Annotated[int, Since(6)] = 0
     start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
     needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
     needs_timeout_ms: Annotated[int, Since(6)] = 0
@@ -396,15 +403,16 @@ class AlertState(Record, frozen=True):
 
     from_ms: int  # when the deadline was set or last changed
     last_success_ms: int | None = None
-    alert_time_ms: int | None = None  # None: no alert
+    alert_time_ms: int | None = None  # when the current alert was raised; None if there is none
     alert_index: int = 0  # log index of the alert
 
 
 class Job(Record, frozen=True):
-    """A job's definition and its position in its schedule. Snapshots store it by column."""
+    """A job's definition, and how far its schedule has been decided."""
 
     name: str  # namespace/job
-    template: JobSpec  # the definition without its payload; equal ones may be shared
+    # The job's definition without its payload. Jobs with equal templates may share one object.
+    template: JobSpec
     uid: int  # log index of its creation
     version: int  # log index of its last change
     create_time_ms: int
@@ -416,10 +424,11 @@ class Job(Record, frozen=True):
     due_time_ms: int | None = None  # `next_time_ms` plus jitter
     paused: bool = False
     pause_note: str = ""
-    deleted: bool = False  # a tombstone: kept until its last lease ends
+    deleted: bool = False  # a deleted job's record is kept until its last lease ends
     run_count: int = 0  # occurrences that got a run of their own or were covered
     payload: bytes = b""
-    watch: AlertState | None = None  # None without `must_succeed_within`
+    # the job's success deadline; None without `must_succeed_within`
+    watch: AlertState | None = None
 
     @property
     def spec(self) -> JobSpec:
@@ -430,7 +439,10 @@ class Job(Record, frozen=True):
 
     @property
     def alert_due_ms(self) -> int | None:
-        """When an alert is due unless a run succeeds; None if already raised or not set."""
+        """When the job's alert is raised unless a run succeeds first.
+
+        None if the alert is already raised, or the job is deleted or has no `must_succeed_within`.
+        """
         if self.watch is None or self.watch.alert_time_ms is not None or self.deleted:
             return None
         since_ms = self.watch.last_success_ms
@@ -463,7 +475,9 @@ class Pause(Record, frozen=True):
     job: str
     hold_index: int = 0  # log index at which the hold began; 0: the pause is not a hold
     until_ms: int = 0  # when it ends; 0: when the job is resumed
-    newest: str = ""  # this job's newest run started by `after` during the hold
+    # The newest run that `after` created for this job during the hold. Once too many runs are
+    # waiting, further ones are merged into it; see `cover` in rules/holds.py.
+    newest: str = ""
 
 
 class FinishDeadline(Record, frozen=True):
@@ -502,7 +516,9 @@ class Attempt(Record, frozen=True):
     end_index: int = 0  # log index of the entry that ended it
     # Its output was evicted to free memory; see rules/eviction.py.
     output_dropped: Annotated[bool, Since(5)] = False
-    details: Annotated[bytes, Since(5)] = b""  # opaque, such as a process's output and exit code
+    # Extra data from the worker, such as a process's output and exit code. Nodes do not interpret
+    # it.
+    details: Annotated[bytes, Since(5)] = b""
 
 
 class RefusedReport(Record, frozen=True):
@@ -518,10 +534,13 @@ class Child(Record, frozen=True):
 
     parent: str
     count: int  # how many children its parent has
-    # Its position among them. None: read it from the run's name, so siblings can share this record.
+    # This child's position among its parent's children. If None, the position is read from the
+    # run's name, which lets siblings share this record.
     index: int | None = None
     host: str = ""
-    on_schedule: bool = False  # a per-host child of a scheduled run; the overlap policy applies
+    # True for a per-host child of a scheduled run. The job's overlap policy applies to such
+    # children.
+    on_schedule: bool = False
 
 
 class Family(Record, frozen=True):
@@ -538,9 +557,11 @@ class Family(Record, frozen=True):
     failed: int = 0
     cancelled: int = 0
     problem: str = ""  # the reason of the first failed child, or else of the first cancelled one
-    # One bit for each host whose child was coalesced into a later one that has not ended.
+    # One bit per host. It is set if the host's child was merged into a later child on the same
+    # host, and that later child has not ended yet.
     covered: Annotated[bytes, Since(7)] = b""
-    # A triggered run started ahead of this parent during a hold, so its children wait for that run.
+    # True if a triggered run overtook this parent while the job was on hold (see `Pause`). The
+    # parent's children then wait for that run.
     is_passed: Annotated[bool, Since(7)] = False
 
 
@@ -577,8 +598,8 @@ class Origin(Record, frozen=True):
     covers_from_ms: int | None = None
     covers_to_ms: int | None = None
     covers_count: int = 0
-    payload: bytes | None = None  # overrides the definition's
-    upstream: str = ""  # the run that this one comes after
+    payload: bytes | None = None  # if set, it is used instead of the job's payload
+    upstream: str = ""  # for a run started by `after`, the run whose end started it
     event: Event | None = None  # set for a run of a subscription
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
     # The upstream run's period. A run started by `after` has no nominal time of its own.
@@ -613,9 +634,9 @@ class RunProgress(Record, frozen=True):
 
     revision: int  # log index of the last change
     state: RunState = RunState.PENDING
-    ready_time_ms: int = 0  # not granted before
-    attempt_count: int = 0  # attempts used
-    last_token: int = 0  # of the newest grant
+    ready_time_ms: int = 0  # the earliest time at which a worker may get the run
+    attempt_count: int = 0  # how many attempts the run has used
+    last_token: int = 0  # the fencing token of the newest grant
     lease: Lease | None = None
     attempts: tuple[Attempt, ...] = ()  # finished ones, newest last
     end_time_ms: int | None = None
@@ -623,13 +644,14 @@ class RunProgress(Record, frozen=True):
     reason: str = ""
     cancel_requested: bool = False
     checkpoint: bytes = b""  # the latest one saved, for the next attempt
-    release_count: int = 0  # assignments that were returned without starting
+    release_count: int = 0  # times a worker returned it unstarted; see `RELEASES_MAX`
     refused_count: int = 0  # reports refused because their token was stale
-    refused: tuple[RefusedReport, ...] = ()  # the last few
+    refused: tuple[RefusedReport, ...] = ()  # the most recent of those reports
     hand_retry_count: int = 0  # manual retries
-    # Attempts stopped by a worker's drain and not counted; each allows one more attempt.
+    # How many attempts were stopped by a worker's shutdown and do not count toward `max_attempts`.
     drain_count: Annotated[int, Since(6)] = 0
-    # The run's needs are met for the nominal times that it covers up to this one.
+    # The latest of the run's covered nominal times for which its needs are met. The run waits until
+    # this reaches `covers_to_ms`.
     released_to_ms: Annotated[int, Since(6)] = 0
     family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
 
@@ -640,7 +662,7 @@ class Run(Record, frozen=True):
     name: str  # namespace/job/20261129T070000Z or namespace/job/manual-<request id>
     job: str
     uid: int  # of the job
-    version: int  # of the job's definition that it executes
+    version: int  # the version of the job's definition that the run executes
     origin: Origin
     stage: RunProgress
     template: JobSpec  # that version's definition, without its payload; not in snapshots
@@ -794,8 +816,8 @@ class Range(Record, frozen=True):
     to_ms: int
     count: int  # the number of times; a lower bound if one decision covered over 1,000
     outcome: Outcome
-    # For COALESCED times, the run that covers them. For a RUN time, its run, as long as that may
-    # still miss its start deadline.
+    # For COALESCED times, the name of the run that covers them. For a RUN time, the name of its own
+    # run, but only while that run can still miss its start deadline.
     run: str
     reason: str
     version: int
@@ -803,7 +825,10 @@ class Range(Record, frozen=True):
 
 
 class Fence(Record, frozen=True):
-    """The highest fencing token presented for a resource."""
+    """The highest fencing token that a worker has used for an external resource.
+
+    Older tokens are rejected for that resource.
+    """
 
     resource: str
     token: int
@@ -834,7 +859,7 @@ class Restored(Record, frozen=True):
 
     index: int  # log index of the entry that ended every lease
     time_ms: int
-    in_flight_count: int  # live leases in the backup
+    in_flight_count: int  # how many runs were leased when the backup was taken
     in_flight: tuple[str, ...]  # names of their runs, up to `IN_FLIGHT_MAX`
 
 
@@ -862,7 +887,7 @@ class ScopeKind(enum.StrEnum):
     KEY = "key"
 
 
-Scope = tuple[ScopeKind, str]  # the name of a key is `{namespace}/{key}`
+Scope = tuple[ScopeKind, str]  # the kind and name; a concurrency key is named `{namespace}/{key}`
 
 
 class ScopeLimits(Record, frozen=True):
@@ -909,7 +934,7 @@ class Request(Record, frozen=True):
     """The record of an accepted request, which keeps a repeat from being applied again."""
 
     digest: bytes
-    subject: str  # name of the job or run it made or changed
+    subject: str  # the name of the job or run that it created or changed, or a summary for a batch
     index: int
     time_ms: int
 

@@ -6,7 +6,7 @@ import enum
 
 from tocsin_node.core.model import Record
 
-NAMESPACES_MAX = 1_000  # in one move, including the tied ones
+NAMESPACES_MAX = 1_000  # the most namespaces in one move, including those added by ties
 MESSAGE_CHARS_MAX = 2_000
 
 
@@ -61,18 +61,22 @@ class Step(enum.StrEnum):
     it is RELEASED, the source has given it up and the move cannot be aborted.
     """
 
-    WAITING = "waiting"  # for leases and bulk operations to end; the namespaces run as usual
+    # The move waits for leases and bulk operations to end. The namespaces run as usual.
+    WAITING = "waiting"
     QUIET = "quiet"
     SEALED = "sealed"
     RELEASED = "released"
     PURGING = "purging"  # the target has taken over, and the source is deleting its copy
     PURGED = "purged"
     ABORTED = "aborted"
-    ENDED = "ended"  # home has recorded the end
+    ENDED = "ended"  # the home shard has recorded the end of the move
 
 
 class Departure(Record, frozen=True):
-    """A move as its source records it. The newest is kept, to reject the steps of earlier ones.
+    """A move as its source shard records it.
+
+    The record of the newest move is kept after it ends, so that delayed commands of earlier moves
+    can be rejected.
 
     Attributes:
         step_time_ms: when the current step began.
@@ -104,7 +108,11 @@ class ArrivalStep(enum.StrEnum):
 
 
 class Arrival(Record, frozen=True):
-    """A move as its target records it. The newest is kept, as on the source."""
+    """A move as its target shard records it.
+
+    The record of the newest move is kept after it ends, so that delayed commands of earlier moves
+    can be rejected.
+    """
 
     epoch: int
     namespaces: tuple[str, ...]

@@ -72,10 +72,11 @@ class RerunJob(Record, frozen=True):
 
 
 class Rerun(Record, frozen=True):
-    id: int  # of the backfill
-    request: str  # its request id, which ends the names of the downstream runs
+    id: int  # the id of the backfill
+    request: str  # the backfill's request id, which is the suffix of each downstream run's name
     time_ms: int
-    jobs: tuple[RerunJob, ...]  # the backfilled job, then each job after those that it needs
+    # The backfilled job comes first. Every other job is listed after the jobs that it needs.
+    jobs: tuple[RerunJob, ...]
 
     def of_job(self, name: str) -> RerunJob | None:
         return next((each for each in self.jobs if each.job == name), None)

@@ -25,21 +25,23 @@ class Reason(enum.StrEnum):
     SCHEMA_UNCONFIRMED = "SCHEMA_UNCONFIRMED"  # a member has not reported its schema yet
     STALE_PLAN = "STALE_PLAN"  # the job changed since the leader planned: plan again
     FENCED = "FENCED"  # the lease is over, or a newer attempt has it
-    NOT_DUE = "NOT_DUE"  # its time has not come
+    NOT_DUE = "NOT_DUE"  # the command was applied before the time at which it is due
     NOT_READY = "NOT_READY"  # the run cannot be granted in its state
     BLOCKED = "BLOCKED"  # another run, a limit or a pause keeps this run from starting now
     RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only failed or cancelled runs can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
-    RUN_STARTED = "RUN_STARTED"  # its due time can no longer change
-    RUN_NOT_TRIGGERED = "RUN_NOT_TRIGGERED"  # a schedule or another run sets its due time
-    RUN_IS_CHILD = "RUN_IS_CHILD"  # it is retried through its parent
+    RUN_STARTED = "RUN_STARTED"  # the run has started, so it cannot be rescheduled
+    RUN_NOT_TRIGGERED = "RUN_NOT_TRIGGERED"  # only a triggered run can be rescheduled
+    RUN_IS_CHILD = "RUN_IS_CHILD"  # a child run can be retried only through its parent
     PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
     PARAMS_CHANGED = "PARAMS_CHANGED"  # the current definition does not allow the run's values
-    HOST_TAKEN = "HOST_TAKEN"  # the name belongs to another principal
+    HOST_TAKEN = "HOST_TAKEN"  # the host name belongs to another principal
     HOST_NOT_FOUND = "HOST_NOT_FOUND"
-    RUN_LAPSED = "RUN_LAPSED"  # its occurrence is recorded as skipped
+    RUN_LAPSED = "RUN_LAPSED"  # the run missed its start deadline and is recorded as skipped
     UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
-    PERMISSION_DENIED = "PERMISSION_DENIED"  # beyond what an owner or a team's principal may have
+    # The change exceeds what a namespace's owner may do, or what a `NAMESPACE:name` principal may
+    # have.
+    PERMISSION_DENIED = "PERMISSION_DENIED"
     TOKEN_EXISTS = "TOKEN_EXISTS"  # noqa: S105
     TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"

@@ -11,13 +11,15 @@ SHARDS_MAX = 32  # including home, and excluding removed ones
 
 
 class ShardState(enum.StrEnum):
-    FOUNDING = "founding"  # its processes may start on empty directories; it takes no namespaces
+    # The shard is being created. Its processes may start with empty data directories, and it
+    # accepts no namespaces yet.
+    FOUNDING = "founding"
     ACTIVE = "active"
     REMOVED = "removed"  # kept so that its id is never used again
 
 
 class Shard(Record, frozen=True):
-    """A Raft group. Its ports are those of home plus the offset, on every member."""
+    """A Raft group. On every member, it listens on the home shard's ports plus `port_offset`."""
 
     id: int
     port_offset: int
@@ -25,7 +27,10 @@ class Shard(Record, frozen=True):
 
 
 class Placement(Record, frozen=True):
-    """A row of the directory. The epoch is the index of the entry at home that decided it."""
+    """The shard that a namespace is assigned to, as listed in the home shard's directory.
+
+    `epoch` is the index of the home shard's log entry that made the assignment.
+    """
 
     namespace: str
     shard: int
@@ -42,16 +47,22 @@ class Phase(enum.StrEnum):
 
 
 class Ownership(Record, frozen=True):
-    """A namespace's phase on this shard, as of its newest placement or move. Never removed."""
+    """Whether this shard owns a namespace, as of the namespace's newest placement or move.
+
+    These records are never removed.
+    """
 
     namespace: str
     epoch: int
     phase: Phase
-    peer: int = HOME  # the other shard of that epoch's move
+    peer: int = HOME  # if the record comes from a move, the other shard in that move
 
 
 class Anchor(Record, frozen=True):
-    """The namespace whose shard alone may use a limited queue. See rules/sharding/anchors.py."""
+    """Ties a queue that has a limit to one namespace.
+
+    Only the shard that owns the namespace may use the queue. See rules/sharding/anchors.py.
+    """
 
     queue: str
     namespace: str  # empty: nobody uses the queue yet

@@ -21,7 +21,7 @@ class WhenFull(enum.StrEnum):
 class Resource:
     """One row of the table of shared limits."""
 
-    name: str  # stable, for APIs and metrics
+    name: str  # used in APIs and metrics, so it must not change
     label: str  # plural, for messages
     when_full: WhenFull
     setting: str = ""  # its key under `limits` in the cluster file; empty if the limit is fixed
@@ -120,9 +120,10 @@ def room(*, limit: int, total: int, held: int) -> int:
 
 
 def step_room(*, limit: int, total: int, held: int) -> int:
-    """How many items a namespace may add in one step to a resource with a shared limit.
+    """How many items a namespace may add at once to a resource with a shared limit.
 
-    Beyond the limit, a namespace may grow only until it uses a tenth of the limit.
+    Any namespace may fill the resource up to the limit. Beyond that, up to `ceiling`, a namespace
+    may grow only until it uses a tenth of the limit.
     """
     to_tenth = -(-limit // 10) - held
     return max(0, limit - total, min(to_tenth, ceiling(limit) - total))
@@ -155,7 +156,10 @@ def is_full(resource: Resource, *, limit: int, total: int) -> bool:
 
 
 def full_alarm(resource: Resource, held: Mapping[str, int]) -> str:
-    """The alarm for a full refusing resource. It omits the usage, so that its text is stable."""
+    """The alarm text for a resource that is full and rejects additions.
+
+    The text omits the current usage, so that it does not keep changing.
+    """
     setting = f" (limits.{resource.setting})" if resource.setting else ""
     how = "at least 98 % used" if resource.in_bytes else "reached"
     return f"the limit on {resource.label}{setting} is {how}; {named(largest(held))} holds the most"
@@ -182,7 +186,10 @@ class Holdings(dict[str, int]):
 
 
 class LocalLimit:
-    """A shared limit that one process enforces. A holder is a namespace or `@principal`."""
+    """A shared limit that one process enforces.
+
+    Usage is counted per "holder", which is a namespace or `@principal`.
+    """
 
     def __init__(self, resource: Resource, limit: int) -> None:
         self.resource = resource

@@ -10,7 +10,10 @@ from tocsin_node.core.compat import Since
 
 
 class EnableAuth(Command, frozen=True, tag=60):
-    """Turns on access control: every node requires tokens, and queue grants apply."""
+    """Turns on access control.
+
+    Every node then requires tokens, and a namespace may use only the queues that its policy lists.
+    """
 
     schema: ClassVar[int] = 5
 
@@ -26,7 +29,8 @@ class ApplyAccess(Command, frozen=True, tag=61):
     tokens: tuple[Token, ...] = ()
     merge: bool = False  # add to existing roles and grants instead of replacing them
     prune: bool = False  # remove or revoke everything that is not listed
-    reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
+    # If True, listed tokens that an earlier `prune` revoked become valid again.
+    reinstate: Annotated[bool, Since(6)] = False
     # The namespace whose owner sent the command; empty for an admin.
     by_owner: Annotated[str, Since(6)] = ""
     bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # a binding without roles is removed
@@ -61,7 +65,7 @@ class CloseSession(Command, frozen=True, tag=64):
 
 
 class SignIn(Command, frozen=True, tag=120):
-    """Opens a session for an ID token that the leader has verified. The token is not logged."""
+    """Opens a session for a verified single sign-on ID token. The ID token is not in the log."""
 
     schema: ClassVar[int] = 6
 

@@ -17,7 +17,7 @@ NOTIFY_SCHEMA = 3  # the schema that introduced subscriptions
 
 
 class Behind(Record, frozen=True):
-    """Consecutive nominal times before an occurrence. Both ends are inclusive."""
+    """Consecutive nominal times that precede a `Decision`'s occurrence. Both ends are inclusive."""
 
     from_ms: int
     to_ms: int
@@ -62,7 +62,7 @@ class Plan(Record, frozen=True):
 
 
 class RequestKey(Record, frozen=True):
-    """Identifies a request. One with the same id and digest is a repeat."""
+    """Identifies a request. A later request with the same id and digest is a retry of it."""
 
     id: str
     digest: bytes

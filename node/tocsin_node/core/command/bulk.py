@@ -26,14 +26,14 @@ class SetCalendar(Command, frozen=True, tag=30):
 class DeleteCalendar(Command, frozen=True, tag=31):
     request: RequestKey
     name: str
-    version: int  # 0: any
+    version: int  # the version that the calendar must have; 0 skips the check
 
 
 class ReplanJob(Command, frozen=True, tag=32):
-    """A step of a calendar change: decides a job's times up to the change, and replans it.
+    """Updates one job after a calendar edit: decides its times up to the edit, and replans it.
 
-    `decisions` follow the old plan. If they do not fit in one entry, `settled` is False: only the
-    job's mark moves, and further steps follow.
+    `decisions` are made under the old calendar. If they do not all fit in one log entry, `settled`
+    is False. The command then only advances the job's mark, and more `ReplanJob` commands follow.
     """
 
     change: int  # id of the bulk operation
@@ -44,11 +44,11 @@ class ReplanJob(Command, frozen=True, tag=32):
     decisions: tuple[Decision, ...]
     plan: Plan
     settled: bool
-    calendars: tuple[int, ...]  # the calendar versions of the new plan
+    calendars: tuple[int, ...]  # the version of each calendar that `plan` was computed with
 
 
 class AdvanceWide(Command, frozen=True, tag=33):
-    """Records a bulk operation's progress: all names up to `cursor` are finished."""
+    """Records that a bulk operation has processed every name up to `cursor`."""
 
     change: int
     cursor: str
@@ -61,7 +61,7 @@ class EndWide(Command, frozen=True, tag=34):
 
 
 class SetZones(Command, frozen=True, tag=35):
-    """Stores zone rules before a plan uses them. Rules that are already stored do not change."""
+    """Stores time zone rules before a job is planned with them. Stored rules never change."""
 
     schema: ClassVar[int] = 2
 
@@ -79,7 +79,7 @@ class BeginTzdata(Command, frozen=True, tag=36):
     before: str  # the release that it replaces
     release: str
     zones: tuple[str, ...]  # the zones in use whose rules change
-    total: int  # jobs in those zones
+    total: int  # the number of jobs in those zones
 
 
 class ReplanZones(Command, frozen=True, tag=37):
@@ -97,9 +97,10 @@ class ReplanZones(Command, frozen=True, tag=37):
 
 
 class BeginBackfill(Command, frozen=True, tag=49):
-    """Begins to run occurrences that never ran, a limited number at a time.
+    """Starts a backfill, which runs past occurrences that never ran, a limited number at a time.
 
-    If `again` holds the request id, every occurrence runs, under a name that includes that id.
+    For `--again`, `again` holds the request id. Occurrences that already ran then run too, and the
+    id is part of each new run's name.
     """
 
     request: RequestKey

@@ -15,13 +15,16 @@ from tocsin_node.core.model import (
 
 
 class BeginTerm(Command, frozen=True, tag=1):
-    """First command of a leader: its term, its limits, and where its clock came from."""
+    """A new leader's first command. It records the term, the limits and the clock source."""
 
     term: int
     node_id: str
     limits: Limits
-    clock_source: str  # where cluster time came from: "continued", "majority", "trusted" or "none"
-    tzdata: str = ""  # release of its time zone database
+    # How the leader initialized cluster time: "continued" from the previous leader, from the wall
+    # clocks of a "majority", from one node's clock that an operator declared "trusted", or "none"
+    # if it could not, in which case nothing fires.
+    clock_source: str
+    tzdata: str = ""  # the release of the leader's time zone database
 
 
 class SetGate(Command, frozen=True, tag=16):
@@ -30,7 +33,7 @@ class SetGate(Command, frozen=True, tag=16):
     request: RequestKey
     kind: ScopeKind
     name: str
-    version: int  # 0: any
+    version: int  # the version that the stored limits must have; 0 skips the check
     max_held: int
     rate_runs: int
     burst: int
@@ -38,7 +41,7 @@ class SetGate(Command, frozen=True, tag=16):
 
 
 class PauseGate(Command, frozen=True, tag=17):
-    """Stops or resumes the grants of a queue or a namespace."""
+    """Pauses or resumes a queue or namespace. While it is paused, workers get none of its runs."""
 
     request: RequestKey
     kind: ScopeKind
@@ -53,19 +56,19 @@ class DeleteGate(Command, frozen=True, tag=18):
     request: RequestKey
     kind: ScopeKind
     name: str
-    version: int  # 0: any
+    version: int  # the version that the stored limits must have; 0 skips the check
 
 
 class ClockBase(Command, frozen=True, tag=38):
     """Records the source of cluster time, which continues from this log entry's timestamp."""
 
     source: str
-    node_id: str = ""  # whose wall clock is trusted
+    node_id: str = ""  # the node whose wall clock an operator declared correct, if any
     forward_ms: int = 0  # how far cluster time jumped forward
 
 
 class UseSchema(Command, frozen=True, tag=24):
-    """Enables the commands up to a schema, once every member supports it."""
+    """Raises the cluster's command schema to `level`, once every member supports that schema."""
 
     level: int
 
@@ -101,7 +104,7 @@ class ReportAlarms(Command, frozen=True, tag=90):
 
 
 class JoinHost(Command, frozen=True, tag=107):
-    """Adds a host to the roster of some queues, or notes that it is back."""
+    """Adds a host to the roster of some queues, or marks an absent host as present again."""
 
     schema: ClassVar[int] = 6
 

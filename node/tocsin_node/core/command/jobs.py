@@ -13,7 +13,7 @@ from tocsin_node.core.model import (
 
 
 class CreateJob(Command, frozen=True, tag=2):
-    """Creates a job. `decisions` cover `at` times that are already past."""
+    """Creates a job. `decisions` handle any one-off (`at`) times that are already in the past."""
 
     request: RequestKey
     name: str
@@ -46,7 +46,7 @@ class UpdateJob(Command, frozen=True, tag=3):
 class DeleteJob(Command, frozen=True, tag=4):
     request: RequestKey
     name: str
-    version: int  # 0: any
+    version: int  # the version that the job must have; 0 skips the check
     cancel_active: bool
 
 
@@ -113,9 +113,10 @@ class CancelDeleted(Command, frozen=True, tag=26):
 
 
 class SettleJob(Command, frozen=True, tag=27):
-    """Decides some past nominal times, even if jitter still delays them.
+    """Decides some of a job's past nominal times, even those that jitter has not made due yet.
 
-    It precedes an edit that has too many such times to decide in one entry.
+    An edit must first decide all of the job's past times. If there are too many for one log entry,
+    the leader sends this command before the edit.
     """
 
     name: str
@@ -134,7 +135,7 @@ class RaiseAlert(Command, frozen=True, tag=23):
 
 
 class RaiseOverdue(Command, frozen=True, tag=95):
-    """Raises the event of a finish deadline that has passed."""
+    """Raises the `overdue` event for a run or occurrence that missed its `finish_within` time."""
 
     schema: ClassVar[int] = 6
 
@@ -142,10 +143,11 @@ class RaiseOverdue(Command, frozen=True, tag=95):
 
 
 class ApplyJobs(Command, frozen=True, tag=42):
-    """Creates and edits many jobs independently, under one request.
+    """Creates and edits many jobs under one request. Each item succeeds or fails on its own.
 
-    The items' own request keys are empty. A string stands for a job that needs no command: `=` if
-    it is unchanged, or the reason why it was rejected. A repeat can then get the same answer.
+    The items' own request keys are empty. An item is a string if its job needs no command: `=` if
+    the job is unchanged, or else the reason why it was rejected. These strings are logged so that a
+    retry of the request gets the same answer.
     """
 
     request: RequestKey

@@ -52,7 +52,7 @@ class Release(Command, frozen=True, tag=12):
 
 
 class Expire(Command, frozen=True, tag=13):
-    """Ends a lease that the leader judged overdue."""
+    """Ends a lease that the leader found to have expired."""
 
     run: str
     token: int
@@ -65,7 +65,7 @@ class Lapse(Command, frozen=True, tag=14):
 
 
 class AdvanceFence(Command, frozen=True, tag=20):
-    """Presents a live lease's token for a resource. Older tokens are then rejected."""
+    """Raises a resource's `Fence` to a live lease's token, so that older tokens are rejected."""
 
     run: str
     token: int
@@ -125,10 +125,10 @@ class MoveRuns(Command, frozen=True, tag=19):
 
 
 class SweepRuns(Command, frozen=True, tag=25):
-    """Cancels or retries one slice of the runs that a filter matches.
+    """Cancels or retries one batch of the runs that match a request's filter.
 
-    Runs created after the first slice are left alone. Progress is stored with the request id, so a
-    new leader can continue, and a repeat changes nothing twice.
+    Runs created after the request's first batch are left alone. Progress is stored with the request
+    id, so a new leader can continue, and a retried request changes nothing twice.
     """
 
     request: RequestKey
@@ -176,8 +176,8 @@ class EndChildren(Command, frozen=True, tag=106):
     seen_index: int
     reason: str
     fail: bool = False  # fail the children instead of cancelling them; used only with `hand_over`
-    # Let the next child on the same host cover each child's occurrences. Leased children are
-    # skipped.
+    # If True, the next child run on the same host takes over the occurrences of each ended child.
+    # Children that a worker has leased are then left alone.
     hand_over: bool = False
 
 

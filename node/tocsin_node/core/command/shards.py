@@ -42,7 +42,10 @@ class RecordOldWorkers(ShardCommand, frozen=True, tag=180):
 
 
 class CopyRows(ShardCommand, frozen=True, tag=185):
-    """Updates a shard's copy of the home shard's shared tables, and its `Copied` record."""
+    """Updates a shard's copy of the tables that the home shard shares with all shards.
+
+    It also updates `Copied` (see core/copies.py), which records how recent the copy is.
+    """
 
     revision: int  # the command is rejected unless the copy has this revision
     version: int  # the version of the data that the rows were read from
@@ -67,20 +70,26 @@ class PlaceNamespace(ShardCommand, frozen=True, tag=135):
 
 
 class AdoptNamespace(ShardCommand, frozen=True, tag=136):
-    """Makes a shard the owner of a namespace that home has placed there."""
+    """Makes this shard the owner of a namespace that the home shard has assigned to it."""
 
     namespace: str
     epoch: int
 
 
 class CloseQueue(ShardCommand, frozen=True, tag=137):
-    """Closes a limited queue to new namespaces while the home shard chooses who may use it."""
+    """Stops further namespaces from using a queue, while one shard is chosen to enforce its limit.
+
+    See rules/sharding/anchors.py.
+    """
 
     queue: str
 
 
 class OpenQueue(ShardCommand, frozen=True, tag=138):
-    """Reopens a closed queue for the shard that owns `namespace`. None just undoes the closing."""
+    """Ends a `CloseQueue`. Only the shard that owns `namespace` may then use the queue.
+
+    If `namespace` is None, the queue is reopened as it was before.
+    """
 
     queue: str
     closed_index: int

@@ -23,7 +23,7 @@ from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcom
 from tocsin_node.core.store.jobs import add_jobs, by_namespace
 from tocsin_node.core.store.state import State
 
-_NO_REQUEST = RequestKey("", b"")  # for each job; only the batch has a request id
+_NO_REQUEST = RequestKey("", b"")  # used for the single jobs, because only the batch has an id
 
 _T = TypeVar("_T")
 
@@ -31,8 +31,8 @@ _T = TypeVar("_T")
 def create_jobs(state: State, command: CreateJobs) -> Result:
     """Creates a batch of jobs, in bulk if possible.
 
-    Returns a summary such as `3+` after a bulk creation or a repeated request, and otherwise one
-    result per job.
+    After a bulk creation or a repeated request, it returns a summary string, such as `3+` for three
+    created jobs. Otherwise it returns one result per job.
     """
     if (known := known_batch(state, command.request)) is not None:
         return known
@@ -46,7 +46,7 @@ def create_jobs(state: State, command: CreateJobs) -> Result:
 
 
 def create_all(state: State, command: CreateJobs) -> bool:
-    """Stores all the jobs. Returns False, and changes nothing, if any needs the general path."""
+    """Stores all the jobs. Returns False, and changes nothing, if any must be created singly."""
     names, count = command.names, len(command.names)
     templates = list(map(state.interner.decoded, command.definitions))
     payloads = _each(command.payloads, count)
@@ -103,7 +103,8 @@ def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
     added_bytes = sum(map(len, payloads))
     if added_bytes and 0 < state.byte_limits.payloads < state.usage.payload_bytes + added_bytes:
         return False
-    # A job that this entry deleted may already have the uid that a new one would get.
+    # A job's uid is the log index that created it. If this log entry has already changed or deleted
+    # a job of the same name, that job may have the uid that the new one would get.
     if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
         return False
     return (count <= limits.jobs_per_namespace and not state.access.namespaces) or not any(
