@@ -145,6 +145,8 @@ class History:
     def _cover(self, run, after_ms):
         life = run.life
         times = nominal_times(life.definition, max(after_ms, life.mark_ms), run.shown.covers_to_ms)
+        if run.times:  # its period then also spans the missed times before the new ones
+            times = times[len(run.times) - run.shown.covers_count :]
         self._sim.note(
             f"entry {self.index}: {run} covers {[each // 1_000 % 3_600 for each in times]}"
         )
