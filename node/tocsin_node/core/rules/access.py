@@ -19,14 +19,16 @@ from tocsin_node.core.store.state import State
 
 SESSION_MS = DAY_MS // 2
 SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
-RECORDS_MAX = 50_000  # each of principals, namespaces, tokens and bindings
-PATTERNS_MAX = 100  # bindings with a `{namespace}` pattern; a sign-in may have to try each
+RECORDS_MAX = 50_000  # a separate limit for principals, namespaces, tokens and bindings
+# A binding gives roles to users of single sign-on. This limits the bindings that contain a
+# `{namespace}` pattern, because a sign-in may have to try each of them.
+PATTERNS_MAX = 100
 EXPIRED_KEPT_MS = 30 * DAY_MS
 REINSTATE_WITHIN_MS = DAY_MS
 
 
 class Change(NamedTuple):
-    """One difference between an ApplyAccess and the state."""
+    """One record that an `ApplyAccess` command adds, changes or removes, with text for users."""
 
     text: str
     record: Principal | NamespacePolicy | Token | Binding
@@ -124,7 +126,11 @@ def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]
 
 
 def _merged(old: NamespacePolicy, new: NamespacePolicy) -> NamespacePolicy:
-    """The grants of both, and the old value of each setting that the new policy leaves unset."""
+    """Combines two policies of a namespace.
+
+    The result has the queues and fence prefixes of both. Each other setting comes from `new`, or
+    from `old` if `new` leaves it unset.
+    """
     quotas = [each.quota for each in shares.RESOURCES if each.quota]
     return replace(
         old,
@@ -269,7 +275,7 @@ def cannot_revoke(state: State, command: RevokeToken) -> Rejected | None:
 
 
 def open_session(state: State, command: OpenSession) -> Result:
-    """Adds a session token that expires no later than the caller's token, which opened it."""
+    """Adds a short-lived token for a login. It never outlives the token used to log in."""
     tokens, token = state.access.tokens, command.token
     if (old := tokens.get(token.id)) is not None:
         same = (old.sha256, old.parent) == (token.sha256, token.parent)
@@ -312,7 +318,10 @@ def suspend_tokens(state: State) -> None:
 
 
 def _drop_tokens(state: State, parents: Collection[str]) -> None:
-    """Deletes the sessions of the given tokens, expired sessions, and long-expired tokens."""
+    """Deletes expired login sessions, and those opened with the token ids in `parents`.
+
+    Also deletes other tokens once they have been expired for `EXPIRED_KEPT_MS`.
+    """
     tokens = state.access.tokens
     for token in list(tokens.values()):
         if token.parent in parents or (token.expire_time_ms and _is_stale(state, token)):

@@ -26,7 +26,8 @@ def apply_as(
 ) -> Result:
     """Applies a caller's command, and records its changes in the access log.
 
-    The command is rejected if the caller's token was revoked or expired after it was proposed.
+    The command is rejected if the caller's token is no longer active. The token may have expired or
+    been revoked while the command was being replicated.
     """
     session = state.access.sign_ins.active(actor.token_id, state.time_ms)
     if not actor.is_root_token and session is None:
@@ -36,8 +37,8 @@ def apply_as(
             return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
     result = rule(state, command)
     if isinstance(result, Applied) and not result.repeated:
-        # A namespace owner's events count against that namespace, so they cannot evict an admin's
-        # events from the access log.
+        # Changes made by a namespace's owner are logged under that namespace, not as administrative
+        # events. An owner therefore cannot push an admin's events out of the size-limited log.
         team = getattr(command, "by_owner", "")
         administrative = isinstance(command, _ADMINISTRATIVE) and not team
         ignores_needs = getattr(command, "ignore_needs", False)

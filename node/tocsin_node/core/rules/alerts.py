@@ -1,7 +1,7 @@
 """`must_succeed_within`: raises an alert for a job that has not succeeded in time.
 
 The deadline depends only on the state, so any leader can raise the alert, even if no worker ever
-connected. A successful run clears it, and so does an edit of the setting.
+connected. The alert is cleared by a successful run, or by an edit of `must_succeed_within`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def begun(spec: JobSpec, *, now_ms: int) -> AlertState | None:
 
 
 def edited(job: Job, spec: JobSpec, *, now_ms: int) -> AlertState | None:
-    """The alert state after an edit. It restarts only if `must_succeed_within` has changed."""
+    """The alert state after an edit. Only a change of `must_succeed_within` resets it."""
     if job.template.must_succeed_within_ms == spec.must_succeed_within_ms:
         return job.watch
     return begun(spec, now_ms=now_ms)

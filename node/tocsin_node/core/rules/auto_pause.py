@@ -1,4 +1,7 @@
-"""`pause_after_failures`: pauses a job, and holds its runs, after N failed runs in a row."""
+"""`pause_after_failures`: pauses a job after N failed runs in a row.
+
+The pause also keeps the job's waiting runs from starting (see holds.py).
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,21 @@ from tocsin_node.core.rules import holds, needs, notifications
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.state import State
 
-NOTE = "paused automatically"  # how the note of such a pause begins
+NOTE = "paused automatically"  # the first words of the `pause_note` that this module sets
 
 
 def run_ended(state: State, run: Run, streak: int) -> None:
-    """Pauses the job with a hold if its failures reach the limit. Version and mark are kept."""
+    """Pauses the run's job if `streak`, its count of failed runs in a row, reaches the limit.
+
+    Unlike a manual pause, this does not change the job's version or mark.
+    """
     job = state.job(run.job)
     if run.state is not RunState.FAILED or job is None or holds.is_holding(state, job.name):
         return
     if needs.unmet_cause(run):
-        return  # an upstream job is at fault, and this job would stay paused after its repair
+        # The run failed because a job that it needs did not succeed. Do not pause this job, as it
+        # would stay paused after the other job is fixed.
+        return
     if 0 < job.template.pause_after_failures <= streak:
         note = f"{NOTE} after " + (
             f"{streak} failed runs in a row" if streak > 1 else "a failed run"

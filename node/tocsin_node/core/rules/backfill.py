@@ -1,9 +1,9 @@
-"""Backfills: runs, on request, occurrences that never ran.
+"""Backfills: on request, creates runs for past occurrences that never ran.
 
 A missed or skipped occurrence gets the name that its run would have had, so asking twice creates
-nothing new. With `again`, every occurrence runs, under a name that includes the request id. A
-backfill is a bulk operation (bulk.py), so a new leader continues it. It limits how many of its runs
-are unfinished at once.
+nothing new. With `--again`, occurrences that already ran are run too, and each run's name includes
+the request id. A backfill is a bulk operation (bulk.py), so a new leader continues it. Each
+backfill limits how many of its runs are unfinished at once.
 """
 
 from __future__ import annotations
@@ -40,20 +40,22 @@ from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
 from tocsin_node.core.store.state import State
 
-AT_ONCE_MAX = 100  # unfinished runs of one backfill, and runs created by one entry
+# The most unfinished runs that one backfill may have. This also bounds the runs that it creates in
+# one log entry.
+AT_ONCE_MAX = 100
 REASON = "backfill"  # the ledger's reason for a missed or skipped time that was run later
-_NONE = "."  # not a valid request id
+_NONE = "."  # stands for an empty `Order.again` when stored; no request id can equal it
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """The parameters of a backfill, stored as the subject of its bulk operation."""
+    """The parameters of a backfill. They are stored as text in `BulkOperation.subject`."""
 
     job: str
-    from_ms: int  # nominal times, both inclusive
+    from_ms: int  # the first and last nominal time to backfill, both inclusive
     to_ms: int
     at_once: int
-    again: str = ""  # with `--again`, the request id
+    again: str = ""  # the request id if `--again` was given; otherwise empty
     cancelled: bool = False
 
     @classmethod
@@ -73,7 +75,7 @@ class Order:
 
 
 def cursor_at(time_ms: int) -> str:
-    """The cursor of a backfill that has processed all times up to an instant."""
+    """Encodes the nominal time that a backfill has reached, for `BulkOperation.cursor`."""
     return f"{time_ms:020}"
 
 
@@ -107,7 +109,7 @@ def wait_note(state: State, name: str) -> str:
 
 
 def may_run(kept: Range) -> bool:
-    """Whether the times of a ledger range never ran, and no calendar excluded them."""
+    """Whether a ledger range can be backfilled: it was missed, or skipped but not by a calendar."""
     return kept.outcome is Outcome.MISSED or (
         kept.outcome is Outcome.SKIPPED and kept.reason != EXCLUDED
     )
@@ -166,7 +168,7 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
 
 
 def divide(state: State, name: str, command: BackfillRuns) -> None:
-    """Splits a ledger range, and records the command's times as RUN."""
+    """Records the backfilled times as RUN, by splitting the ledger range that contains them."""
     found = _divided(state, name, command)
     assert found is not None, f"{command} was checked"
     divide_range(state, name, *found)
@@ -246,8 +248,8 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         elif order.again:
             reruns.reuse(state, change.id, old)
         elif state.schema >= 7 and checks.ended(old):
-            # The old run missed its start deadline and never ran. Replace it, because its
-            # definition and period are outdated.
+            # A run of this name exists, but it missed its start deadline and never ran. Replace it,
+            # because its job definition and the times that it covers may be out of date.
             remove_run(state, old.name)
             put_run(state, changed(run, hand_retry_count=old.hand_retry_count + 1))
         elif checks.ended(old):
@@ -282,10 +284,10 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
 
 
 def waiting_runs(state: State, name: str) -> list[str]:
-    """The runs of a job's backfills that wait to start or to retry, downstream runs included.
+    """The runs of a job's backfills that are waiting to start or to retry.
 
-    A backfill ends when its last run is created, so these runs may belong to several ended
-    backfills.
+    This includes the runs that `backfill --downstream` created for other jobs. A backfill ends when
+    its last run is created, so these runs may belong to several ended backfills.
     """
     own = [rerun for rerun in state.reruns.values() if rerun.jobs[0].job == name]
     foreign = state.reruns.keys() - {rerun.id for rerun in own}

@@ -1,9 +1,10 @@
 """Bulk operations: changes to many jobs or runs, applied in bounded log entries.
 
-Each has a record with its subject, planning time and progress, so a new leader can continue it. The
-leader finds the affected jobs (leader/bulk.py) and proposes one step at a time. An operation
-"holds" each affected job that it has not replanned yet: until then, the job may neither fire nor be
-edited. Stored names and error messages call these operations "wide changes".
+Each has a record with its subject, start time and progress, so a new leader can continue it. The
+leader finds the affected jobs (leader/bulk.py) and proposes one step at a time. To "replan" a job
+is to compute its next occurrence again, for example with a changed calendar. An operation "holds"
+each affected job that it has not replanned yet: until then, the job may neither fire nor be edited.
+Stored names and error messages call these operations "wide changes".
 
 To add a kind:
 
@@ -12,7 +13,8 @@ To add a kind:
 
 2. If jobs must not fire before it reaches them, add a function to `_HOLDS` that tests whether a job
    still waits. The step must make it false, for example by giving the job a new version. Operations
-   apply to a job in order of id. The ticker and edits apply the step early to a job that they need.
+   apply to a job in order of id. If the leader needs to fire or edit a job that still waits, it
+   applies that job's step early.
 
 3. In leader/bulk.py, list the affected names in order, and build the command for one step. Its rule
    calls `count` for each finished item.
@@ -35,13 +37,14 @@ ENDED_MAX = 100  # ended operations that are kept for status queries
 def begin(
     state: State, kind: WideKind, subject: str, *, total: int, walk: bool = False
 ) -> BulkOperation:
-    """Begins a bulk operation. Occurrences up to the entry's time follow the old plan.
+    """Stores and returns the record of a new bulk operation.
 
-    The operation's id is the log index, so an entry can begin only one. An operation with no items
-    ends at once.
+    The operation's id is the log index, so a log entry can begin only one. `settle_until_ms` says
+    which occurrences of the affected jobs are still decided without the change.
 
     Args:
-        walk: `total` may be too low, so the leader must search even if it is 0.
+        total: how many jobs or runs it will process. If 0, it ends at once, unless `walk` is set.
+        walk: `total` may be too low, so the leader must search for affected jobs even if it is 0.
     """
     ended_ms = None if total or walk else state.time_ms
     change = BulkOperation(
@@ -53,7 +56,7 @@ def begin(
 
 
 def holding(state: State, job: Job) -> BulkOperation | None:
-    """The oldest operation that has yet to replan a job; None if the job's plan is valid."""
+    """The oldest active operation that has yet to replan a job; None if the job waits for none."""
     for change in state.wide_active.values():
         holds = _HOLDS.get(change.kind)
         if holds is not None and holds(state, change, job):
@@ -78,9 +81,10 @@ def latest(state: State, kind: WideKind, subject: str) -> BulkOperation | None:
 
 
 def settle_until_ms(change: BulkOperation, job: Job) -> int:
-    """The time up to which a job is decided under its old plan. It is never before its mark.
+    """The time up to which a job's occurrences are decided as if `change` had not happened.
 
-    New time zone rules apply from the mark, to every undecided time; see zones.py.
+    That is when the operation began, or the job's mark if that is later. For a tzdata update it is
+    always the mark, because new time zone rules apply to every undecided time.
     """
     if change.kind is WideKind.TZDATA:
         return job.mark_time_ms
@@ -111,7 +115,8 @@ def advance(state: State, command: AdvanceWide) -> Result:
     change = state.wide_active.get(command.change)
     if change is None:
         return _over(command.change)
-    if command.cursor > change.cursor:  # otherwise it is a repeat, or from an earlier leader
+    # Never move the cursor back: the command may be a repeat, or come from an earlier leader.
+    if command.cursor > change.cursor:
         state.put_wide(replace(change, cursor=command.cursor))
     return Applied()
 
@@ -136,9 +141,10 @@ def _over(id_: int) -> Rejected:
 
 
 def _calendar_holds(state: State, change: BulkOperation, job: Job) -> bool:
-    """Whether a job excludes the changed calendar, and was planned with an older version of it.
+    """Whether a job still uses an older version of the calendar that `change` is about.
 
-    A calendar's new version equals the id of the operation that replans its jobs.
+    Versions can be compared with `change.id`, because a changed calendar's version is the id of the
+    operation that replans its jobs.
     """
     spec = job.template
     if change.subject not in spec.exclusions or job.deleted:

@@ -1,7 +1,8 @@
-"""Creates, changes and deletes exclusion calendars.
+"""Creates, changes and deletes calendars, which list times at which jobs must not run.
 
 A calendar cannot be deleted while a job refers to it. Changing one begins a bulk operation that
-replans its jobs (bulk.py). Only the leader evaluates calendars; its decisions carry the results.
+replans its jobs (bulk.py). Only the leader works out which times a calendar excludes, and it puts
+the results in its commands.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ EXCLUDED = "excluded"  # the ledger's reason for a time that a calendar excludes
 
 
 def refusal(state: State, spec: JobSpec) -> Rejected | None:
-    """Rejects a definition whose calendars are missing, or changed after it was planned."""
+    """Rejects a job definition if a calendar is missing, or changed since the leader read it."""
     if not spec.exclusions:
         return None
     for name in spec.exclusions:
@@ -45,7 +46,8 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
         return refused
     old = state.calendars.get(command.name)
     if old is None and command.name in state.changed_calendars:
-        # Versions are log indexes, so the new calendar could get the same one as the deleted one.
+        # This log entry has just deleted a calendar of this name. Versions are log indexes, so the
+        # new calendar could get the same version as the deleted one.
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was deleted in the same entry")
     if state.index in state.wide:
         # A bulk operation's id is its log index, so an entry can begin only one.
@@ -63,7 +65,7 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
 
 
 def set_refusal(state: State, command: SetCalendar) -> Rejected | None:
-    """The checks of `set_calendar` that do not depend on other commands of the entry."""
+    """The checks of `set_calendar` that do not depend on other commands in the same log entry."""
     old = state.calendars.get(command.name)
     if (old.version if old is not None else 0) != command.version:
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was changed concurrently")

@@ -1,4 +1,7 @@
-"""Applies the table of shared limits to the state: usage, limits, quotas and refusals."""
+"""Measures the use of resources that namespaces share, and enforces their limits and quotas.
+
+The resources are listed in `shares.RESOURCES`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from tocsin_node.core.store import sign_ins as sign_in_store
 from tocsin_node.core.store.state import State
 
 CALENDARS_MAX = 10_000
-BACKFILLS_MAX = 100  # active ones
+BACKFILLS_MAX = 100  # active backfills, over all namespaces
 UNLIMITED = 1 << 62
 SUSPENDED = "scheduling is suspended for every namespace, because too many runs are pending"
 
@@ -28,12 +31,12 @@ class Share(NamedTuple):
 
     held: int
     quota: int
-    total: int  # of all namespaces
+    total: int  # the usage of all namespaces together
     limit: int
 
 
 class _Column(Mapping[str, int]):
-    """A view that maps each namespace to one attribute of its object, or 0 if it has none."""
+    """A view of per-namespace objects that gives one attribute of each, and 0 for a missing key."""
 
     def __init__(self, objects: Mapping[str, Any], attribute: str = "held") -> None:
         self._objects, self._read = objects, attrgetter(attribute)
@@ -57,7 +60,8 @@ class _Meter(NamedTuple):
 
 def _backfills(state: State) -> Counter[str]:
     active = (each for each in state.wide_active.values() if each.kind is WideKind.BACKFILL)
-    return Counter(namespace_of(each.subject) for each in active)  # it begins with the job's name
+    # A backfill's `subject` begins with its job's name, and so with the namespace.
+    return Counter(namespace_of(each.subject) for each in active)
 
 
 _METERS = {
@@ -133,7 +137,7 @@ _METERS = {
 
 
 def usage(state: State, namespace: str) -> dict[Resource, Share]:
-    """A namespace's share of every replicated resource, in the order of the table."""
+    """A namespace's usage of every replicated resource, in the order of `shares.RESOURCES`."""
     return {each: share(state, each, namespace) for each in shares.RESOURCES if each.replicated}
 
 
@@ -144,9 +148,9 @@ def share(state: State, resource: Resource, namespace: str) -> Share:
 
 
 def holdings(state: State, resource: Resource) -> Mapping[str, int]:
-    """A live view of a resource's usage by namespace. It may list namespaces that hold 0.
+    """A live view of a resource's usage by namespace. It may list namespaces that use nothing.
 
-    Request ids and access log events that belong to no namespace are under "" or `@principal`.
+    Request ids and access log events that belong to no namespace have the key "" or `@principal`.
     """
     return _METERS[resource].held(state)
 
@@ -172,7 +176,8 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
         return own
     general = state.limits.jobs_per_namespace
     if state.schema >= 6 and general >= state.limits.jobs:
-        # `jobs_per_namespace` is no lower than the cluster's limit, so it is not a quota.
+        # The cluster-wide `jobs_per_namespace` counts as a quota only if it is below the limit on
+        # all jobs.
         return own
     return min(own or general, general)
 
@@ -193,7 +198,7 @@ def room(state: State, resource: Resource, namespace: str) -> int:
 
 
 def room_for_children(state: State, namespace: str) -> int:
-    """How many children a namespace may add in one step, within its quota."""
+    """How many child runs fit at once within a namespace's limit and quota of pending runs."""
     own, free = (
         share(state, shares.PENDING_RUNS, namespace),
         room(state, shares.PENDING_RUNS, namespace),
@@ -207,15 +212,17 @@ def room_for_children(state: State, namespace: str) -> int:
 def counted_pending(state: State) -> int:
     """The number of pending runs that count toward `shares.ceiling`, where all firing stops.
 
-    Dependent runs are never refused, so they can take one namespace past the whole limit. That
-    excess must not use up the reserve of the others. `upstream_refusal` keeps it from growing.
+    Runs that `after` creates are never refused, so one namespace alone can exceed the cluster's
+    limit. Its runs beyond the limit are not counted, so that other namespaces can still use the
+    room between the limit and the ceiling. `upstream_refusal` keeps that excess from growing.
     """
     limit, total = state.limits.pending_runs, len(state.waiting)
     if total < shares.ceiling(limit) or state.schema < 6:
         return total
     held = holdings(state, shares.PENDING_RUNS)
-    # Finding the namespace with the most pending runs scans them all, so do it once per log entry.
-    # A read can fill this cache only for a log index that is already applied.
+    # Finding the namespace with the most pending runs scans all namespaces, so cache the answer by
+    # log index. Read requests also fill this cache. That cannot make replicas differ, because a
+    # read sees only an index whose entry has already been applied.
     if state.usage.most_pending[0] != state.index:
         state.usage.most_pending = state.index, shares.largest(held)
     return total - max(0, held[state.usage.most_pending[1]] - limit)
@@ -264,9 +271,10 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
 
 
 def admits(state: State, limit: int, names: Collection[str], name: str) -> bool:
-    """Whether there is room for a job among another job's dependants or subscriptions.
+    """Whether job `name` may be added to a list of dependent jobs or of subscriptions.
 
-    `names` are the current ones. From schema 7, namespaces share `limit` fairly (`shares.room`).
+    `names` are the jobs in that list now. From schema 7, a namespace that has few of them may add
+    more even after `limit` is reached (see `shares.room`).
     """
     if len(names) < limit or state.schema < 7:
         return len(names) < limit
@@ -305,16 +313,18 @@ def is_near_ceiling(state: State) -> bool:
 
 
 def upstream_refusal(state: State, job: str) -> Rejected | None:
-    """Rejects a new run of a job whose dependants would add to too many pending runs.
+    """Rejects a new run of a job if it could add to a backlog of the jobs that run `after` it.
 
-    Callers check this only if `is_near_ceiling`. Dependent runs are never refused or coalesced, so
-    they could otherwise reach the ceiling, which stops firing for every namespace.
+    Runs that `after` creates are never refused by the limit on pending runs. Without this check
+    they could reach `shares.ceiling`, which stops firing for every namespace. Callers check this
+    only if `is_near_ceiling`.
     """
     if job not in state.dependants:
         return None
     if must_coalesce(state, namespace := namespace_of(job)):
         message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
-    elif _feeds_backlog(state, job):  # Name no namespace: the caller may lack access to it.
+    # Do not name the other namespace in the message, as the caller may lack access to it.
+    elif _feeds_backlog(state, job):
         message = f"a job that runs after {job} is in a namespace with too many pending runs"
     else:
         return None
@@ -322,7 +332,11 @@ def upstream_refusal(state: State, job: str) -> Rejected | None:
 
 
 def _feeds_backlog(state: State, job: str) -> bool:
-    """Whether a downstream job has unfinished runs, in a namespace with many pending runs."""
+    """Whether any job that runs after `job`, directly or not, is part of a backlog.
+
+    That is a job with unfinished runs whose namespace uses a large share of the limit on pending
+    runs (`shares.is_large`).
+    """
     limit, held = state.limits.pending_runs, holdings(state, shares.PENDING_RUNS)
     seen, queue = {job}, [job]
     while queue:
@@ -354,7 +368,7 @@ def job_notes(state: State, job: Job) -> list[str]:
 
 
 def _full_setting(state: State, resource: Resource, namespace: str) -> str:
-    """The quota or limit that leaves a namespace no room, by `shares.is_full`; "" if none does."""
+    """The name of the quota or limit that a namespace has used up for a resource; "" if none."""
     own = share(state, resource, namespace)
     if shares.is_full(resource, limit=own.quota, total=own.held):
         return f"{resource.quota} of namespace {namespace}"
@@ -364,7 +378,7 @@ def _full_setting(state: State, resource: Resource, namespace: str) -> str:
 
 
 def firing_note(state: State, job: Job) -> str:
-    """How the limit on pending runs changes a job's firing now; "" if it does not."""
+    """A note for users if the limit on pending runs delays or merges a job's runs; else ""."""
     if job.paused or job.next_time_ms is None:
         return ""
     if firing_room(state) <= 0:
@@ -398,7 +412,7 @@ def follower_alarms(
 ) -> Iterator[str]:
     """Yields an alarm for each job or namespace at its limit of dependants or subscriptions.
 
-    There is no alarm if its own namespace has the largest number of them.
+    There is an alarm only if some other namespace has the largest number of them.
 
     Args:
         followers: `State.dependants` or `State.subscriptions`.

@@ -15,14 +15,15 @@ def known_request(
 ) -> Result | None:
     """Detects a repeated request, and returns the current value of what it created or changed.
 
-    Returns None for a new request. One that is older than the retained request ids is rejected,
-    because it may already have been applied.
+    Returns None for a new request. A request that is older than the retained request ids is
+    rejected, because it may already have been applied.
 
     Args:
+        subjects: the table in which to look up that value, such as `state.jobs`.
         name: the job or other object that the request is about. It selects the cutoff time for old
             requests; see `Requests.floor_of`.
     """
-    if not key.id:  # an item of a batch; the batch has the id
+    if not key.id:  # items of a batch have no id; repeats are detected for the whole batch
         return None
     known = state.requests.find(key)
     if known is None:

@@ -1,8 +1,11 @@
-"""When a child run may be granted, and how its end changes its parent run.
+"""Decides when a child run may be granted, and how its end changes its parent run.
 
 A parent never has a lease. It is LEASED from its start until every child has a result, so it counts
-as its job's active run. Children have a run index of their own, so the rules for occurrences,
-results and history never see them.
+as its job's active run. Children are kept in a separate `RunIndex`, so the rules for a job's
+occurrences, results and history never see them.
+
+With `each_host`, a waiting child can be coalesced into a later run's child on the same host. That
+host is then "covered": the earlier parent waits for the later child, and uses its result.
 """
 
 from __future__ import annotations
@@ -17,25 +20,27 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import holds, hosts
 from tocsin_node.core.store.state import State
 
-CHILDREN_FAILED = "children-failed"  # error kinds, which begin the reason of a run
+# Error kinds. The `reason` of a run that fails in one of these ways starts with the kind.
+CHILDREN_FAILED = "children-failed"
 NO_HOSTS = "no-hosts"
 HOST_ABSENT = "host-absent"
 REASON_CHARS_MAX = 300
-# If a job has more started parents than this, a parent no longer waits for the later children that
-# cover its hosts.
+# Once a job has more started, unfinished parents than this, a parent stops waiting for later
+# children to cover its hosts, and counts those hosts as cancelled.
 COVERED_MAX = 500
 
 _SUCCEEDED, _LEASED = RunState.SUCCEEDED, RunState.LEASED
 
 
 def grant_refusal(state: State, run: Run) -> Rejected | None:
-    """Why a run of a fan-out job that is otherwise ready cannot be granted."""
+    """The extra checks before granting a run of a job with `parts` or `each_host`."""
     child = run.origin.child
     if child is None:
         return Rejected(Reason.NOT_READY, f"run {run.name} is a parent; only its children run")
     if state.runs[child.parent].stage.cancel_requested:
         return Rejected(Reason.NOT_READY, f"the parent of run {run.name} is being cancelled")
-    # Grants in one entry share a token, but a token must order runs that exclude each other.
+    # All grants in one log entry get the same fencing token. Two attempts of one run, or two
+    # children that may not overlap on a host, need different tokens, and so different entries.
     if run.stage.last_token == state.index or (
         child.host and any(other.last_token == state.index for other in _rivals(state, run))
     ):
@@ -46,7 +51,8 @@ def grant_refusal(state: State, run: Run) -> Rejected | None:
 def excluded_by(state: State, run: Run) -> str | None:
     """Returns the name of the run that a child must wait for; None if there is none.
 
-    That is a run that started ahead of the child's parent, or another child on the same host.
+    That is a triggered run that started ahead of the child's parent while the job was paused (see
+    holds.py), or another child on the same host.
     """
     if (name := passed_by(state, run)) is not None:
         return name
@@ -61,7 +67,7 @@ def excluded_by(state: State, run: Run) -> str | None:
 
 
 def passed_by(state: State, run: Run) -> str | None:
-    """The run that a child waits for because it started ahead of the child's parent, if any."""
+    """The run that started ahead of this child's parent and that it must wait for; see holds.py."""
     assert run.origin.child is not None, f"{run.name} is no child"
     parent = state.runs[run.origin.child.parent]
     return holds.passed_by(state, parent) if holds.is_passed(parent) else None
@@ -82,7 +88,7 @@ def _rivals(state: State, run: Run) -> list[Run]:
 
 
 def same_split(one: JobSpec, other: JobSpec) -> bool:
-    """Whether two definitions divide a run into the same parts, or both into hosts."""
+    """Whether two job definitions have the same `parts`, or both use `each_host`."""
     if one.fan_out is None or other.fan_out is None:
         return False
     return (one.fan_out.count, one.fan_out.names) == (other.fan_out.count, other.fan_out.names)
@@ -123,7 +129,7 @@ def covered_count(family: Family) -> int:
 
 
 def with_covered(family: Family, index: int) -> Family:
-    """Marks a host whose child is about to be coalesced. A later child decides its result."""
+    """Records that the host at `index` will get its result from a later run's child."""
     return replace(family, covered=_with_bit(family.covered or bytes(len(family.done)), index))
 
 
@@ -135,9 +141,10 @@ def _without_covered(family: Family) -> Family:
 
 
 def counted(state: State, run: Run) -> Iterator[Run]:
-    """Yields the updated parents after a child ends. Store each before taking the next.
+    """Yields the parents whose counts change because a child has ended.
 
-    First come the earlier parents whose occurrences the child covered on its host, then its own.
+    First come any earlier parents for which the child covered its host, and last the child's own
+    parent. The caller must store each parent before it asks for the next.
     """
     child = run.origin.child
     assert child is not None, f"{run.name} is no child"
@@ -157,9 +164,10 @@ def counted(state: State, run: Run) -> Iterator[Run]:
 
 
 def _covered_parents(state: State, run: Run, host: str) -> Iterator[Run]:
-    """Yields the earlier parents that a child covered on its host, updated with its result.
+    """Yields the earlier parents that waited for this child's result on `host`, updated with it.
 
-    They count a failure as a cancellation, so that only the child's own parent reports it.
+    If the child failed, they count the host as cancelled, so that only the child's own parent
+    reports the failure.
     """
     end = _SUCCEEDED if run.state is _SUCCEEDED else RunState.CANCELLED
     how = "failed" if run.state is RunState.FAILED else "was cancelled"
@@ -190,9 +198,11 @@ def _with_result(family: Family, index: int, end: RunState, problem: str) -> Fam
 
 
 def with_family(state: State, parent: Run, family: Family) -> Run:
-    """Returns a started parent with new counts, ended if no child is unfinished or uncreated.
+    """Returns a started parent with the counts in `family`, and ends it if its result is known.
 
-    It also waits for the later children that cover its hosts, unless it succeeds without them.
+    The result is known once no child is unfinished or still to be created. If later children cover
+    some of its hosts, the parent waits for them too, unless it is being cancelled or has enough
+    successes without them.
     """
     stage = replace(parent.stage, family=family, revision=state.index)
     if family.unfinished or not (stage.cancel_requested or family.created == family.count):
@@ -242,7 +252,7 @@ def summary(family: Family) -> str:
 
 
 def for_retry(family: Family | None) -> Family | None:
-    """What a retried parent keeps: its children's names, and which of them have succeeded."""
+    """The `Family` of a retried parent. It keeps the count, the hosts and the successes so far."""
     if family is None or not family.count:
         return None
     return Family(family.count, family.done, family.hosts, succeeded=family.succeeded)

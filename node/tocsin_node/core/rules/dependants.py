@@ -1,7 +1,7 @@
-"""Dependants: jobs that run after runs of other jobs have ended.
+"""Dependants: jobs whose `after` setting starts them when a run of an upstream job ends.
 
-A dependant's run is created in the entry that ends its upstream run, so a leader change can neither
-lose nor repeat it. Its name is derived from the upstream run.
+A dependant's run is created in the log entry that ends the upstream run, so a leader change can
+neither lose nor repeat it. Its name is derived from the upstream run's name.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
     """Why a definition may not depend on the jobs or the queue that it names; None if it may.
 
     Args:
-        before: the definition that it replaces. Jobs that it already named need not exist.
+        before: the job's previous definition, if any. An upstream job that `before` already named
+            is allowed even if it has since been deleted.
     """
     if state.sharding.shards and (refused := ties.job_refusal(state, name, spec)) is not None:
         return refused
@@ -120,8 +121,8 @@ def start(state: State, ended: Run) -> None:
             inherited=ended.origin.period if state.schema >= 6 else None,
         )
         run = new_run(job, _unused_name(state, job, ended), origin)
-        # Skip the run if its name is taken, which can happen only before schema 7, or if a waiting
-        # run of the held job covers it.
+        # Skip the run if its name is taken, which can happen only before schema 7. Also skip it if
+        # the job is paused and `holds.cover` merges it into a run that is already waiting.
         if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
             continue
         put_run(state, run)
@@ -147,20 +148,23 @@ def _unused_name(state: State, job: Job, upstream: Run) -> str:
         return name
     if _is_ambiguous(state, job, upstream):
         name += _suffix(f"{upstream.name} {upstream.cause is Cause.BACKFILL}")
-    if name in state.runs:  # the upstream run's own name was used before
+    if name in state.runs:  # an earlier upstream run had the same name as this one
         name = run_name(job.name, upstream) + _suffix(f"{upstream.name} {state.index}")
     return name
 
 
 def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
-    """Whether the end of another run could give `run_name` the same result."""
+    """Whether `run_name` could return the same name for a different upstream run."""
     period = upstream.origin.period
     earliest_ms = upstream.create_time_ms if period is None else period.from_ms
     if job.version != job.uid and job.update_time_ms >= earliest_ms:
-        return True  # before the edit, the job may have followed another job with this uid
+        # The job was edited recently. Before the edit it may have run after a different job with
+        # the same uid, whose run for the same time gave the same name.
+        return True
     for after in job.template.after:
         if after.job != upstream.job:
-            # Jobs that one entry created share a uid, and so can jobs from different shards.
+            # The name identifies the upstream job only by uid, which is a log index. Jobs created
+            # in one log entry share a uid, and so can jobs from different shards.
             if (other := state.jobs.get(after.job)) is not None and other.uid == upstream.uid:
                 return True
         elif after.condition is Condition.ANY and upstream.cause is Cause.BACKFILL:
@@ -173,10 +177,11 @@ def _suffix(text: str) -> str:
 
 
 def run_name(job: str, upstream: Run) -> str:
-    """The usual name of the run of a job that follows an upstream run.
+    """The usual name for the run of `job` that the end of `upstream` creates.
 
-    The uid distinguishes most upstream jobs, including one that was deleted and created again. A
-    run that was retried by hand ends again, and each end starts a run with a name of its own.
+    The name includes the upstream job's uid. That tells most upstream jobs apart, including one
+    that was deleted and created again. It also includes the count of manual retries, because a
+    retried run ends again, and each end creates another dependent run.
     """
     last = upstream.name.rpartition("/")[2]
     if len(last) > LAST_PART_CHARS_MAX:

@@ -1,7 +1,8 @@
-"""Evicts finished runs and outputs after each entry, until the rest fit their limits.
+"""Evicts finished runs and their outputs after each log entry, until the rest fit their limits.
 
-From schema 6, eviction takes from the namespace that holds the most. Within it, failures and each
-job's newest run go last. The work per entry is bounded, and later entries continue it.
+From schema 6, eviction takes from the namespace that uses the most. Within that namespace, failed
+runs and each job's newest run are evicted last. The work per log entry is bounded, and later
+entries continue it.
 """
 
 from __future__ import annotations
@@ -17,13 +18,15 @@ from tocsin_node.core.store.runs import retire_run, shelve_runs
 from tocsin_node.core.store.shelves import Shelves
 from tocsin_node.core.store.state import State
 
-OUTPUTS_DROPPED_MAX = 500  # per entry, plus one for each run that the entry changes
-# Bounds on the work per log entry, for finished runs and for outputs separately. To "spare" a run
-# is to move it to the end of the eviction order, and to "shelve" one is to add it to its
-# namespace's eviction candidates (store/shelves.py).
-SPARED_MAX = 1_000  # runs to spare, plus three for each run that the entry changes
-# Runs to shelve, plus eight for each changed run. Runs that ended in the same entry are always
-# shelved together.
+# One log entry may drop this many outputs, plus one for each run that it changes.
+OUTPUTS_DROPPED_MAX = 500
+# The next two constants bound the work per log entry, separately for finished runs and for outputs.
+# To "spare" a run is to move it to the end of the eviction order. One entry may spare this many
+# runs, plus three for each run that it changes.
+SPARED_MAX = 1_000
+# To "shelve" a run is to add it to its namespace's eviction candidates (store/shelves.py). One
+# entry may shelve this many runs, plus eight for each run that it changes. Runs that ended in the
+# same entry are always shelved together.
 SHELVED_MAX = 4_000
 
 _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
@@ -51,7 +54,8 @@ def evict_runs(state: State) -> None:
 def _evict_orphans(state: State) -> None:
     """Evicts the children of evicted parents.
 
-    The parents are sorted, because their order in the index differs after a snapshot is loaded.
+    The parents are sorted so that all replicas evict the same runs: the order of `orphans` differs
+    on a node that has loaded a snapshot.
     """
     for parent in sorted(state.families.orphans):
         if state.run_drops_left <= 0:
@@ -63,7 +67,8 @@ def _evict_orphans(state: State) -> None:
 def _in_job_order(state: State, name: str) -> str:
     """Returns the run to evict: `name`, or an older run of the same job that must go first.
 
-    A job loses its runs in the order of their end, except that failures may outlast later runs.
+    A job's runs are evicted in the order in which they ended, except that a failed run may be kept
+    longer than later runs that did not fail.
     """
     run = state.runs[name]
     own = state.index_for(run)
@@ -86,13 +91,16 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
 
 
 def has_excess_output(state: State) -> bool:
-    """Whether outputs exceed their limit. Always False while a moved namespace is installed."""
+    """Whether outputs exceed their limit. False while a move installs a namespace in this shard."""
     is_over = 0 < state.byte_limits.outputs < state.usage.output_bytes
     return is_over and not state.transfers.is_installing
 
 
 def evict_outputs(state: State) -> None:
-    """Drops outputs until the rest fit. A run keeps its revision, so watches do not report it."""
+    """Drops the results and error details of runs until the rest fit `limits.total_outputs`.
+
+    The runs keep their `revision`, so clients that watch runs are not notified of this change.
+    """
     if not has_excess_output(state):
         return
     usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
@@ -139,7 +147,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
                 return
             else:
                 count = shelve(state.index + 1)
-                shelved_left -= count + 4  # add 4 for the cost of the search itself
+                shelved_left -= count + 4  # charge the search itself as much as four runs
                 is_all_shelved = not count
             continue
         run = state.runs[name]

@@ -1,8 +1,8 @@
 """Fences: the highest fencing token presented for each resource.
 
-They serve targets that cannot compare tokens themselves. Only a live lease can advance a fence, and
-only upwards. A lease can still expire between this check and the write that follows; see
-docs/guide/fencing.md.
+A worker advances a fence before it writes to an external system that cannot compare tokens itself.
+Only a run with a live lease can advance a fence, and the token never decreases. The lease can still
+expire between this check and the write; see docs/guide/fencing.md.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Holds: pauses that also keep a job's waiting runs from starting.
 
-A run triggered during a hold is exempt, and may "pass" (start ahead of) the held runs.
+A run triggered during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
+"active" runs are those that are leased or waiting for a retry.
 
-`state.pauses` has a record only for a pause that holds or ends by itself. Callers first test
+`state.pauses` has a record only for a hold, or for a pause with an end time. Callers first test
 whether it is empty, so a cluster without such pauses does no extra work.
 """
 
@@ -29,7 +30,8 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-# Once a held job has this many waiting runs, its newest one covers further dependent runs.
+# Once a held job has this many waiting runs, `after` creates no more for it. Each further run is
+# merged into the newest waiting one; see `cover`.
 HELD_MAX = 100
 
 
@@ -58,7 +60,10 @@ def held_runs(state: State, job: str) -> Iterator[Run]:
 
 
 def has_waiting_work(state: State, run: Run) -> bool:
-    """Whether an unfinished run waits, or is a parent with a child that waits or is not created."""
+    """Whether any work of an unfinished run is waiting to start.
+
+    For a started parent, that means that one of its children is waiting or is yet to be created.
+    """
     family = run.stage.family
     if run.state is not RunState.LEASED or family is None:
         return run.lease is None
@@ -80,7 +85,10 @@ def reason(state: State, job: str) -> str:
 
 
 def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
-    """Stores the options of a pause. Only a resume ends a hold."""
+    """Stores whether a job's pause is a hold, and when it ends (0: when the job is resumed).
+
+    An existing hold stays even if `hold` is False. Only resuming the job ends it.
+    """
     pause = replace(state.pauses.get(job) or Pause(job), until_ms=until_ms)
     if hold and not pause.hold_index:
         pause = replace(pause, hold_index=state.index)
@@ -100,7 +108,7 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     if own.held and (state.schema < 7 or _running_children(state, run.job)):
         return False
     if not run.is_parent and 0 < own.max_held <= own.held:
-        return False  # its grant would count the started parents against `max_concurrent`
+        return False  # the job's started parents already use up its `max_concurrent`
     others = map(state.runs.__getitem__, own.active)
     return all(other.lease is None and is_held(state, other) for other in others)
 
@@ -109,8 +117,9 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
     """Sets aside a job's held active runs, so that a triggered run can start ahead of them.
 
     A run that waits for a retry moves to PENDING, with its attempts unchanged. A started parent
-    stays active and is marked as passed, so that its children wait for the run. Apart from passed
-    parents, an active run that allows no overlap must be the only active run of its job.
+    stays active and gets `is_passed`, so that its children wait for the triggered run. This keeps
+    an invariant: apart from such parents, an active run that forbids overlap is its job's only
+    active run.
     """
     if can_pass(state, own, run):
         for name in sorted(own.active):
@@ -124,7 +133,11 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
 
 
 def may_overlap(run: Run) -> bool:
-    """Whether a run allows overlap. `each_host` parents do: their policy applies per host."""
+    """Whether a run may be active alongside other runs of its job.
+
+    An `each_host` parent always may, because its overlap policy applies to its children on each
+    host.
+    """
     return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
 
 
@@ -133,9 +146,9 @@ def is_passed(run: Run) -> bool:
 
 
 def passed_by(state: State, parent: Run) -> str | None:
-    """The active run that the children of a passed parent wait for, if any.
+    """The active run that must end before the children of a parent with `is_passed` start, if any.
 
-    Among passed parents, the one that started last goes first.
+    If several parents have been passed, the one that started last continues first.
     """
     own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
     others = (state.runs[name] for name in sorted(own.active))
@@ -148,10 +161,10 @@ def passed_by(state: State, parent: Run) -> str | None:
 
 
 def cover(state: State, job: Job, new: Run) -> bool:
-    """Merges a new dependent run into the newest held run, once `HELD_MAX` runs are waiting.
+    """Merges a run that `after` creates into the newest held run, once `HELD_MAX` runs wait.
 
-    The covering run takes over the newer upstream run, and spans the periods of both. If this
-    returns False, the caller must store `new`.
+    The held run then refers to the upstream run of `new`, and covers the nominal times of both.
+    Returns False if nothing was merged; the caller must then store `new`.
     """
     if not is_holding(state, job.name):
         return False

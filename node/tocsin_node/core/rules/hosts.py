@@ -139,7 +139,11 @@ def jitter_ms(job: str, host: str, window_ms: int) -> int:
 
 
 def child_origin(state: State, parent: Run, host: Host, origin: Origin) -> Origin:
-    """Adds to a scheduled child's origin its host's jitter and missed occurrences."""
+    """Returns a child's origin, adjusted for its host if the child is for a scheduled time.
+
+    The due time is delayed by the host's jitter. The child also covers the earlier occurrences that
+    the host missed, which are then removed from the roster.
+    """
     fan_out = parent.template.fan_out
     if fan_out is None or origin.child is None or not origin.child.on_schedule:
         return origin
@@ -176,15 +180,15 @@ def heir_of(state: State, run: Run) -> Run | None:
         and not other.last_token
         and (other.nominal_time_ms or 0) > (run.nominal_time_ms or 0)
     ]
-    # A job's scheduled children on one host have distinct nominal times, so the order of `lane`
-    # does not matter.
+    # `lane` is unordered, but every replica picks the same child, because a job's scheduled
+    # children on one host have distinct nominal times.
     return min(later, key=lambda other: other.nominal_time_ms or 0, default=None)
 
 
 def hand_over(state: State, run: Run) -> None:
     """Makes the next child on a host cover the occurrences of a child that is about to end.
 
-    If there is no next child yet, they are stored in the roster as missed by that host.
+    If there is no next child yet, the occurrences are stored in the roster as missed by that host.
     """
     child = run.origin.child
     if child is None or not child.on_schedule:
