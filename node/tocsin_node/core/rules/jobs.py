@@ -1,7 +1,8 @@
 """Creates, edits, deletes, pauses, resumes, replans and triggers jobs.
 
-An edit applies only if it was planned for the job's current version and mark. fastpath/jobs.py
-creates a batch of new jobs faster.
+The leader computes a job's `Plan` (its new mark and next occurrence) before it proposes an edit.
+The edit is rejected if the job's version or mark has changed since. fastpath/jobs.py has a faster
+way to create a batch of new jobs.
 """
 
 from __future__ import annotations
@@ -69,7 +70,8 @@ def create_job(state: State, command: CreateJob) -> Result:
     if (refused := cannot_create(state, command)) is not None:
         return refused
     if command.name in state.changed_jobs:
-        # A uid is a log index, so the new job could get the same uid as the deleted one.
+        # This log entry has just deleted a job of this name. A uid is a log index, so the new job
+        # could get the same uid as the deleted one.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
     plan = state.interner.plan(command.plan)
     job = Job(
@@ -126,7 +128,7 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
 
 
 def _first_decided_ms(command: CreateJob) -> int:
-    """The oldest time that a job's creation decides, where its ledger begins."""
+    """The oldest nominal time that a new job's ledger must describe."""
     decided = [decision.first_ms for decision in command.decisions]
     return min(
         (time for time in decided if time is not None), default=command.plan.mark_time_ms + 1
@@ -151,7 +153,8 @@ def update_job(state: State, command: UpdateJob) -> Result:
         return refused
     if (refused := zones.refusal(state, command.spec)) is not None:
         return refused
-    # The old version is retained, so a larger payload needs room for all of its bytes.
+    # A payload that grows is charged in full, not by the difference, because the job's old version
+    # and its payload are still stored.
     added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
     if state.schema >= 6 and added_bytes <= len(job.payload):
         added_bytes = 0
@@ -168,15 +171,18 @@ def update_job(state: State, command: UpdateJob) -> Result:
 def apply_jobs(state: State, command: ApplyJobs) -> Result:
     """Applies each item independently, and stores one request record with all the outcomes.
 
-    Returns a result or text for each item. A repeat returns the summary from `outcomes`.
+    Returns one result for each item. An item that is a string is an outcome that the leader has
+    already decided, and is returned as it is. A repeated request returns the text from `outcomes`.
     """
     if (known := known_batch(state, command.request)) is not None:
         return known
     results = tuple(
         item if isinstance(item, str) else _apply_job(state, item) for item in command.items
     )
-    # An item can be rejected as "retry later" if an earlier item took its namespace's last job out
-    # of a closed queue. The request id is then not stored, so that a retry is applied.
+    # With shards, a queue can be briefly closed to namespaces that have no job in it (see
+    # sharding/anchors.py). If an earlier item moved the namespace's last job out of such a queue, a
+    # later item can get the temporary error NAMESPACE_MOVING. Do not store the request id then, or
+    # the caller's retry would be ignored as a repeat.
     if not any(getattr(each, "reason", None) is Reason.NAMESPACE_MOVING for each in results):
         checks.remember(state, command.request, outcomes(results))
     return Applied(results)
@@ -365,7 +371,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     job = state.jobs[command.name]
     name = f"{job.name}/manual-{command.request.id}"
     if name in state.runs:
-        # The run outlived the record of its request id, but this is still a repeat.
+        # The record of this request id has been evicted, but its run exists, so this is a repeat.
         return Applied(state.runs[name], repeated=True)
     begins = state.beginnings.get(command.payload)
     if begins is None:
@@ -399,7 +405,7 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
     if state.schema >= 6 and f"{command.name}/manual-{command.request.id}" in state.runs:
-        return None  # a repeat adds nothing
+        return None  # a repeated trigger creates no run, so no limit applies
     job = state.jobs[command.name]
     if (command.version or job.template.params) and command.version != job.version:
         return checks.stale(job)
@@ -425,7 +431,7 @@ def cancel_deleted(state: State, command: CancelDeleted) -> Result:
 def _stale_plan(
     state: State, job: Job, command: UpdateJob | PauseJob | ResumeJob
 ) -> Rejected | None:
-    """Rejects a plan if the job has changed since it was made."""
+    """Rejects an edit if the job changed since the leader read it, or awaits a bulk operation."""
     if state.wide_active and bulk.holding(state, job) is not None:
         return Rejected(
             Reason.STALE_PLAN, f"job {job.name} is waiting for a wide change", checks.etag(job)
@@ -437,7 +443,7 @@ def _stale_plan(
 
 
 def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
-    """Starts a new version of a job at the plan's mark. Earlier times belong to the old one."""
+    """Stores a new version of a job, which applies to the times after `plan.mark_time_ms`."""
     job = replace(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
     end_version(state, job)
     job = replace(

@@ -1,7 +1,7 @@
 """Decides which runs may be granted, and what the end of a lease does to its run.
 
-A lease's fencing token is the log index of its grant. The state has no expiry time: the leader
-detects an overdue lease, and proposes a command that names its token.
+A lease's fencing token is the log index of its grant. The replicated state does not store when a
+lease expires. The leader detects that, and proposes an `Expire` command with the lease's token.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
-RELEASES_MAX = 3  # after this many unstarted returns of a run, each further one uses an attempt
-RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest wait that a handler can ask for
-ATTEMPTS_KEPT = 20  # finished attempts in a run's record
-REFUSED_KEPT = 5  # refused reports in a run's record
-DRAINING = "draining"  # the error kind of an attempt that a drain stopped
+# How many times workers may hand a run back without starting it. Each further time uses an attempt.
+RELEASES_MAX = 3
+RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest retry delay that a job's code can ask for
+ATTEMPTS_KEPT = 20  # a run keeps only this many of its newest finished attempts
+REFUSED_KEPT = 5  # a run keeps this many of the worker reports that came after a lease ended
+# The error kind of an attempt that was stopped to drain its worker, or to move its namespace to
+# another shard.
+DRAINING = "draining"
 
-# Globals are faster than enum attributes.
+# Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
 _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
 
@@ -75,16 +78,17 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
 
 
 def excluded_by(state: State, run: Run) -> str | None:
-    """An active run of the job that this one waits for, if either does not allow overlap."""
+    """The job's active run that `run` must wait for because one of the two forbids overlap."""
     if run.origin.child is not None:
         return children.excluded_by(state, run)
     own, overlaps = state.run_indexes[run.job], holds.may_overlap(run)
     if run.name in own.active:
         return None
-    # Shortcut: a run that forbids overlap is normally its job's only active run, so if several are
-    # active, they all allow overlap. The exception is a triggered run that started ahead of a
-    # parent during a hold. Policies can then differ, but only if the job has runs of several
-    # versions and at most `HELD_MAX + 1` active runs.
+    # Avoid scanning many active runs. A run that forbids overlap is normally its job's only active
+    # run, so if several are active, they all allow overlap. The exception is a triggered run that
+    # started ahead of a parent while the job was paused (holds.py). The active runs can then have
+    # different overlap policies, but only if they are of different job versions and there are at
+    # most `HELD_MAX + 1` of them.
     may_mix = own.outdated and state.families.started
     if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
         return None
@@ -121,7 +125,7 @@ def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
 
 
 def granted(stage: RunProgress, lease: Lease, *, index: int) -> RunProgress:
-    """A run's progress after a grant."""
+    """Returns a run's `stage` as it is after a grant."""
     return replace(
         stage,
         state=_LEASED,
@@ -161,7 +165,7 @@ def end_attempt(
 
 
 def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) -> RunProgress:
-    """A run's progress after a successful attempt."""
+    """Returns a run's `stage` as it is after a successful attempt."""
     lease = stage.lease
     assert lease is not None, "only a live lease can end"
     attempt = Attempt(
@@ -208,7 +212,8 @@ def finish(run: Run, end: RunState, *, now_ms: int, index: int, reason: str = ""
         end_time_ms=now_ms,
         end_index=index,
         revision=index,
-        checkpoint=run.checkpoint if end is RunState.FAILED else b"",  # for a manual retry
+        # A failed run keeps its checkpoint, so that a manual retry can resume from it.
+        checkpoint=run.checkpoint if end is RunState.FAILED else b"",
     )
 
 
@@ -244,9 +249,9 @@ def after_failure(
 
 
 def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
-    """Makes a run ready again after its worker gave the slot to another shard instead.
+    """Undoes a grant because the worker has used the slot for another shard's run instead.
 
-    That is no fault of the run or the worker, so the attempt is refunded, is not recorded, and does
+    That is no fault of the run or the worker, so the attempt is not counted or recorded, and does
     not count toward `RELEASES_MAX`. A run that is being cancelled ends instead.
     """
     if run.cancel_requested:
@@ -264,10 +269,10 @@ def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
 
 
 def release(state: State, run: Run, *, index: int, reason: str) -> Run:
-    """Makes a run ready again, and refunds its attempt, after a worker returned it unstarted.
+    """Makes a run ready again after a worker handed it back without starting it.
 
-    After `RELEASES_MAX` returns the attempt counts, so that a worker which never starts anything
-    cannot keep a run from failing.
+    The attempt is not counted, unless the run has already been handed back `RELEASES_MAX` times.
+    Without that limit, a worker that never starts anything could keep a run from ever failing.
     """
     counts = run.release_count >= RELEASES_MAX
     ended = end_attempt(

@@ -1,9 +1,10 @@
 """Concurrency and rate limits of queues, namespaces, jobs and concurrency keys.
 
-Limits are checked in the entry that grants, so they are exact across leader changes. A "gate" is
-the stored settings of a queue or namespace. Rates are integer token buckets that fill with cluster
-time, so replicas agree: each millisecond adds `rate_runs` units, and a grant takes
-`rate_interval_ms` units.
+Each of those four is a "scope". A "gate" is the stored settings of a queue or namespace. Limits are
+checked when a grant is applied from the log, so they are exact across leader changes.
+
+Rates are integer token buckets that fill with cluster time, so replicas agree: each millisecond
+adds `rate_runs` units, and a grant takes `rate_interval_ms` units.
 """
 
 from __future__ import annotations
@@ -33,19 +34,22 @@ GATES_MAX = 10_000
 _GATED = frozenset({ScopeKind.QUEUE, ScopeKind.NAMESPACE})
 
 
-# Counters with their concurrency limits (0: none), in the order queue, namespace, job, key.
+# For each scope that applies to a run: its counter of leased runs, and its concurrency limit (0 for
+# none). The order is queue, namespace, job, concurrency key.
 Applicable = tuple[tuple[LeaseCounter | RunIndex, int], ...]
 
 
 def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
-    """The scopes that may keep a run from being granted, or that its grant is charged to.
+    """The scopes whose limits must be checked or charged when a run is granted.
 
-    Most runs have none: a queue or namespace with room for two more runs and no rate is left out.
+    For most runs there are none. A queue or namespace is left out if it is not paused, has no rate
+    limit, and has room for at least two more runs.
     """
     spec = run.template
     found: Applicable = ()
-    # If this log entry has already granted a run under a concurrency limit of one, include every
-    # scope, because that limit may have been removed since.
+    # Grants in one log entry share a fencing token, so a scope with a concurrency limit of one gets
+    # only one grant per entry (see `spend`). If this entry has made such a grant, include every
+    # scope, because a later command of the entry may have removed that limit.
     exclusive = state.alone_index == state.index
     if state.gates or exclusive:
         for counter in state.queue_leases.peek(spec.queue), own.namespace:
@@ -93,8 +97,8 @@ def most_held(state: State, run: Run, scope: Scope) -> int:
     """A scope's concurrency limit for a run; 0 means none.
 
     A job's limits come from its current definition, so an edit also applies to waiting runs. A
-    concurrency key has the lowest limit of the definitions that name it. A run whose job has since
-    changed its key also applies its own limit.
+    concurrency key has the lowest limit of the jobs that use it. If the run's job was deleted or
+    has changed its key, the limit in the run's own definition counts as well.
     """
     kind, _ = scope
     if kind in _GATED:
@@ -111,13 +115,13 @@ def most_held(state: State, run: Run, scope: Scope) -> int:
 
 
 def level(gate: ScopeLimits, now_ms: int) -> int:
-    """A bucket's level at an instant. A grant takes `rate_interval_ms` units."""
+    """The units in a rate limit's token bucket at `now_ms`. A grant takes `rate_interval_ms`."""
     filled = gate.level + max(0, now_ms - gate.level_time_ms) * gate.rate_runs
     return min(filled, gate.burst * gate.rate_interval_ms)
 
 
 def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
-    """The first millisecond from now at which a bucket has enough for a grant."""
+    """The earliest time, not before `now_ms`, at which a rate limit allows a grant."""
     missing = gate.rate_interval_ms - level(gate, now_ms)
     return now_ms if missing <= 0 else now_ms - (-missing // gate.rate_runs)
 
@@ -137,7 +141,8 @@ def spend(state: State, scopes: Applicable) -> Rejected | None:
     for counter, most in scopes:
         if most == 1:
             kind, name = counter.scope
-            # A key's counter may be a temporary one from `peek`, so update the stored one.
+            # For a concurrency key, `applicable` may have returned a temporary counter that is not
+            # in the state, so look up the stored one.
             stored = state.key_leases[name] if kind is ScopeKind.KEY else counter
             stored.alone_index = state.alone_index = index
         gate = counter.gate
@@ -199,7 +204,7 @@ def set_gate(state: State, command: SetGate) -> Result:
 
 
 def put_settings(state: State, gate: ScopeLimits) -> ScopeLimits:
-    """Stores limits. An existing bucket keeps its level, so that an edit allows no extra burst."""
+    """Stores a gate. Its token bucket is not refilled, so that an edit allows no extra burst."""
     old = state.gates.get((gate.kind, gate.name))
     full = left = gate.burst * gate.rate_interval_ms
     if old is not None and old.rate_runs:

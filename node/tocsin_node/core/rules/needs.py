@@ -1,7 +1,8 @@
-"""`needs`: which runs wait for other jobs, and what releasing or failing them checks.
+"""`needs`: releases or fails runs that wait for the runs of other jobs to succeed.
 
-The leader evaluates the schedules (planning/needs.py). Its commands name the log index at which it
-looked, and are refused for a run if anything that the answer depends on has changed since.
+The leader works out whether a run's needs are met (planning/needs.py). Its command carries
+`seen_index`, the log index of the state that it read. The command has no effect on a run if
+anything that the answer depends on has changed since that index.
 """
 
 from __future__ import annotations
@@ -16,12 +17,17 @@ from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-UNMET = "upstream-unmet"  # the error kind, which begins the reason of such a run
-_CLOCK_CHANGE_MS = 3 * 3_600_000  # how much a clock change can lengthen an offset in days
+UNMET = "upstream-unmet"  # the error kind that starts the `reason` of a run with an unmet need
+# The most that a time zone's clock change can lengthen a need's offset that is given in days.
+_CLOCK_CHANGE_MS = 3 * 3_600_000
 
 
 def timeout_ms(state: State, run: Run) -> int:
-    """When a run's wait for its needs times out, counted from its newest occurrence or retry."""
+    """The time at which a run stops waiting for its needs.
+
+    The wait counts from the due time of the newest occurrence that the run covers, or from a manual
+    retry if that is later.
+    """
     origin = run.origin
     due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
     spec = state.jobs[run.job].template
@@ -46,7 +52,7 @@ def released(state: State, run: Run) -> Run:
 
 
 def release_runs(state: State, command: ReleaseRuns) -> Result:
-    """Lets runs start whose needs are met, and returns the names of those it released."""
+    """Marks the needs of the command's runs as met, and returns the names of the changed runs."""
     if any(_has_changed(state, times, command.seen_index) for times in command.times):
         return Rejected(Reason.STALE_PLAN, "an upstream job was changed concurrently")
     done = []
@@ -69,7 +75,10 @@ def _as_seen(state: State, name: str, seen_index: int) -> Run | None:
 
 
 def _has_changed(state: State, times: NeededTimes, seen_index: int) -> bool:
-    """Whether the upstream job was edited, or one of these times began to run again."""
+    """Whether the needed job, or its runs for these times, changed after `seen_index`.
+
+    Only unfinished and failed runs are checked: they show that one of the times has been run again.
+    """
     job = state.job(times.job)
     if job is None or job.version > seen_index:
         return True
@@ -96,10 +105,11 @@ def waiting_runs(state: State, job: str) -> Iterator[Run]:
 
 
 def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
-    """Whether a downstream run may need this nominal time of a job. No schedule is evaluated.
+    """Whether a waiting run of another job may need this nominal time of `job`.
 
-    A retry or backfill of such a time is exempt from the limits on pending runs. Otherwise,
-    downstream runs that fill those limits could wait for it forever.
+    This is an estimate, as it evaluates no schedule. A retry or backfill of such a time is exempt
+    from the limits on pending runs. Otherwise, the runs that wait for it could fill those limits
+    and wait forever.
     """
     for name in state.needed_by.get(job, ()) if time_ms is not None else ():
         offset_ms = next(n.offset_ms for n in state.jobs[name].template.needs if n.job == job)

@@ -1,9 +1,9 @@
 """Turns events of jobs into runs of the subscriptions that watch them.
 
-A subscription is a job. Its run is created in the entry that causes the event, so a leader change
-can neither lose nor repeat it, and is leased and retried like any other. Subscriptions raise no
-events themselves, so a failed notification cannot cause another. Events beyond a subscription's
-limit of waiting runs are dropped and counted.
+A subscription is a job, and its runs are leased and retried like any others. Each is created in the
+log entry that causes the event, so a leader change can neither lose nor repeat it. Subscriptions
+raise no events themselves, so a failed notification cannot cause another. Events beyond a
+subscription's limit of waiting runs are dropped and counted.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # per watched job or namespace; bounds the runs of one event
-WAITING_MAX = 1_000  # unfinished runs of one subscription
-RESERVED = 100  # how many of those runs are exempt from the limit on pending runs
-ERROR_CHARS_MAX = 1_024  # of the error message in an event
+WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no further runs
+RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
+ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
 _OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
@@ -50,7 +50,7 @@ _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptO
 
 
 def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Rejects a subscription beyond the limit, and a job that runs after a subscription."""
+    """Rejects a subscription beyond `SUBSCRIPTIONS_MAX`, or any `after` on a subscription."""
     for after in spec.after:
         upstream = state.job(after.job)
         if upstream is not None and upstream.template.notify is not None:
@@ -76,7 +76,7 @@ def _chained(name: str) -> Rejected:
 
 
 def attempt_ended(state: State, run: Run) -> None:
-    """Raises `attempt_failed` if this entry failed an attempt that will be retried."""
+    """Raises `attempt_failed` if the run's attempt failed in this log entry and will be retried."""
     if run.state is not RunState.RETRY_WAIT or not run.attempts or run.origin.child is not None:
         return
     last = run.attempts[-1]
@@ -85,7 +85,12 @@ def attempt_ended(state: State, run: Run) -> None:
 
 
 def run_ended(state: State, run: Run, streak: int) -> None:
-    """Raises `dead_letter` or `recovered` for an ended run, given its streak of failures."""
+    """Raises `dead_letter` or `recovered` for a run that has ended.
+
+    Args:
+        streak: the job's failed runs in a row, up to this run. After a success, the number of
+            failures that preceded it.
+    """
     if run.state is RunState.FAILED:
         if _watched(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)
@@ -106,7 +111,7 @@ def alert_cleared(state: State, run: Run) -> None:
 
 
 def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -> None:
-    """Raises an event that is described by a message instead of an attempt."""
+    """Raises an event about a job, with `message` in place of the error of an attempt."""
     if state.subscriptions:
         when = state.index, state.time_ms
         event = Event(kind, job.name, job.uid, run, *when, error_message=message)
@@ -140,8 +145,8 @@ def report_alarms(state: State, command: ReportAlarms) -> Result:
 def _has_room(state: State, name: str, event: Event) -> bool:
     """Whether a subscription may get one more run.
 
-    From schema 6, its first `RESERVED` unfinished runs are exempt from the limit on pending runs,
-    and so are its runs for raised alerts and alarms. `WAITING_MAX` always applies.
+    From schema 6, the limit on pending runs does not apply to its first `RESERVED` unfinished runs,
+    nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` always applies.
     """
     own = state.run_indexes.get(name)
     unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
@@ -153,7 +158,7 @@ def _has_room(state: State, name: str, event: Event) -> bool:
 
 
 def _watched(state: State, name: str) -> Job | None:
-    """The job, unless it is deleted or a subscription; those raise no events."""
+    """The named job; None if it raises no events because it is deleted or is a subscription."""
     job = state.job(name)
     return None if job is None or job.template.notify is not None else job
 
@@ -183,7 +188,7 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
 
 
 def _about(state: State, event: Event, run: Run | None) -> Event:
-    """Adds a run's period and upstream run to an event."""
+    """Adds to an event the nominal times that its run covers, and the run that it ran after."""
     if run is None or state.schema < 6:
         return event
     return replace(event, period=run.origin.period, upstream=run.upstream)
@@ -228,14 +233,19 @@ def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tup
 
 
 def _is_here(state: State, name: str) -> bool:
-    """Whether this shard owns a subscription; not while a move copies, installs or deletes it."""
+    """Whether this shard owns a subscription's namespace.
+
+    During a move, a shard can store a subscription that it may not create runs for.
+    """
     return not state.sharding.ownership or state.sharding.owns(namespace_of(name))
 
 
 def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:
-    """Whether to send a `dead_letter` or `recovered` event, given `after_failures`.
+    """Whether a subscription with `after_failures: N` gets this `dead_letter` or `recovered` event.
 
-    A subscription that missed the Nth failure, for example while paused, gets the next failure.
+    It gets one `dead_letter` per series of failures, normally for the Nth. If it missed that one,
+    for example while paused, it gets the next. It gets `recovered` if it got the `dead_letter`, or
+    if it does not subscribe to `dead_letter` and there were at least N failures.
     """
     reported = _identity(job) in state.reported.get(event.job, ())
     long_enough = event.streak >= notify.after_failures

@@ -1,7 +1,8 @@
 """Records each nominal time of a job as run, coalesced, skipped or missed.
 
-The leader decides which times are due. These rules then apply the overlap policy, `max_runs` and
-the start deadline to the state of that entry. Each time is written to the job's ledger once.
+The leader works out which times are due, and sends them as `Decision` records. These rules apply
+the overlap policy, `max_runs` and the start deadline, using the state as it is when the log entry
+is applied. Each time is written to the job's ledger once.
 """
 
 from __future__ import annotations
@@ -37,24 +38,26 @@ from tocsin_node.core.store.runs import enter_pending, in_creation_order, put_ru
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
-# Globals are faster than enum attributes.
+# Aliases for speed: reading a global is faster than reading an enum member.
 _ALLOW, _RUN = Overlap.ALLOW, Outcome.RUN
 _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
 USED_UP = "max_runs"  # the ledger's reason for times after the last allowed run
 REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
-QUEUE_ALL_MAX = 100  # limit on a job's waiting runs under `queue_all`; the last covers the rest
+# Under `queue_all`, once a job has this many waiting runs, the newest covers further occurrences.
+QUEUE_ALL_MAX = 100
 
 
 class _Prepared(msgspec.Struct, gc=False):
-    """A decision, with the values that are the same for every job it applies to."""
+    """Values computed once from a `Decision`, and reused for every job that it applies to."""
 
-    passed: Decision | None  # the part about earlier missed or skipped times, if any
-    decision: Decision  # the decision without that part
+    # The original decision, if it has earlier times to record as MISSED or SKIPPED; else None.
+    passed: Decision | None
+    decision: Decision  # the decision with any such missed or skipped times removed
     suffix: str = ""  # appended to the job's name to form the run's name
     # The new run's origin and initial progress; None if the decision has no occurrence.
     begins: tuple[Origin, RunProgress] | None = None
-    behind: bool = False  # the occurrence also covers earlier times
+    behind: bool = False  # True if the new run also covers earlier times
     ledgers: LedgerCache = msgspec.field(default_factory=dict)
 
 
@@ -66,9 +69,10 @@ def fire(state: State, command: Fire) -> Result:
 
 
 def fire_all(state: State, group: Fires) -> list[Result]:
-    """Applies the same decisions and plan to jobs of any definition, in order."""
+    """Fires several jobs that have the same due times, in order, and returns a result for each."""
     plan, now_ms, jobs = group.plan, state.time_ms, state.jobs
-    # Skipped times have no due time, but must not be decided early either.
+    # Reject a command that decides any future time. Skipped times have no due time to check, so
+    # check the new mark as well.
     early = plan.mark_time_ms > now_ms
     prepared: list[_Prepared] = []
     for decision in group.decisions:
@@ -130,7 +134,7 @@ def settle_job(state: State, command: SettleJob) -> Result:
 
 
 def decide_all(state: State, job: Job, decisions: tuple[Decision, ...]) -> Job:
-    """Applies decisions, and returns the job with its new `run_count` but its old plan."""
+    """Applies decisions, and returns the job with only its `run_count` updated."""
     return replace(job, run_count=decide_each(state, job, decisions))
 
 
@@ -161,7 +165,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         run_count: the occurrences that count toward `max_runs` so far.
 
     Returns:
-        How many occurrences run or are covered.
+        How much to add to `run_count`: the number of times that get a run or are covered by one.
     """
     if (passed := prepared.passed) is not None:
         reason = passed.behind_reason or _BEHIND_REASONS[passed.behind_outcome]
@@ -197,13 +201,15 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         run = Run(name, job.name, job.uid, job.version, origin, stage, spec)
         if prepared.behind:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
-        # The ledger names a run that may still miss its start deadline, so that its range is not
-        # merged and can become SKIPPED. The name is removed when the run starts or is cancelled.
         if spec.start_deadline_ms is None:
             record_run(state, job, own, occurrence_ms, prepared.ledgers)
         else:
+            # If this run misses its start deadline, its time must change from RUN to SKIPPED in the
+            # ledger. Storing the run's name keeps that time from being merged into a range with
+            # others. `runs._close_ranges` removes the name when the run starts or is cancelled.
             _record(state, job, occurrence_ms, _RUN, run=run.name)
-        if state.runs.setdefault(name, run) is run:  # firing the same occurrence twice is a no-op
+        # Store the run only if its name is new, so that no occurrence is queued twice.
+        if state.runs.setdefault(name, run) is run:
             state.changed_runs[name] = run
             own.runs = added(own.runs, name) if own.runs else (name,)
             enter_pending(state, own, run)
@@ -225,14 +231,17 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
     Returns:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
-    if own.shuffled and state.schema >= 7:  # sort once, rather than for every occurrence
+    # Restore the creation order of the waiting runs here, so that `_covering` need not sort them
+    # for every occurrence.
+    if own.shuffled and state.schema >= 7:
         own.scheduled, own.shuffled = (
             dict.fromkeys(in_creation_order(state, own.scheduled)) or (),
             False,
         )
     policy, queued = job.template.overlap, own.queued(state.time_ms)
     if job.template.is_each_host:
-        policy = Overlap.QUEUE_ALL  # its own policy applies on each host
+        # Parents always queue. The job's overlap policy applies to their children on each host.
+        policy = Overlap.QUEUE_ALL
     if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
             return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
@@ -266,10 +275,10 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
 
 
 def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
-    """The newest waiting run that may stand for a further occurrence of its job.
+    """The newest waiting run that can cover a further occurrence of its job.
 
-    It is never a triggered run, one that may have started, or one whose definition executes
-    differently from the job's current one.
+    It is never a triggered run, one that a worker was ever granted, or one whose definition differs
+    from the job's current one according to `same_execution`.
 
     Args:
         most: look only at this many of the newest runs.
@@ -291,7 +300,10 @@ def _place(state: State, name: str) -> tuple[int, str]:
 
 
 def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, RunProgress]:
-    """The origin and progress of a new run, shared by the entry's runs with an equal decision."""
+    """Returns the `origin` and `stage` of a new run for a decision.
+
+    Runs that one log entry creates from equal decisions share these two objects.
+    """
     known = state.beginnings.get(decision)
     if known is None:
         alone = not (decision.behind_count or decision.stretches)
@@ -312,13 +324,14 @@ def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Ori
 def _record_behind(
     state: State, job: Job, decision: Decision, outcome: Outcome, *, run: str = "", reason: str = ""
 ) -> None:
-    """Records a decision's earlier times in the ledger, with a finish deadline if skipped.
+    """Records in the ledger the times that precede a decision's occurrence.
 
-    Times that a calendar excludes are recorded as such, and the others with the given outcome.
+    Times that a calendar excludes are recorded as such, and the others with the given outcome. If
+    the job has `finish_within`, times that will not run are also passed to `overdue.skipped`.
     """
     if job.template.finish_within_ms and reason:
-        # If the earlier times were MISSED, the occurrence itself still runs, so it does not count
-        # as skipped.
+        # Find the oldest time that will not run. That can be the occurrence itself, except for the
+        # outcome MISSED, which applies only to the earlier times.
         own_ms = 0 if outcome is Outcome.MISSED else decision.occurrence_ms or 0
         if first_ms := _covers_from_ms(decision, own_ms):
             overdue.skipped(state, job, first_ms, reason)
@@ -347,7 +360,7 @@ def _record_behind(
 
 
 def _covers_from_ms(decision: Decision, occurrence_ms: int) -> int:
-    """The oldest nominal time that the occurrence stands for."""
+    """The oldest nominal time that the decision's run covers."""
     if decision.behind_count:
         return decision.behind_from_ms
     covered = (each.from_ms for each in decision.stretches if not each.excluded)
@@ -355,7 +368,7 @@ def _covers_from_ms(decision: Decision, occurrence_ms: int) -> int:
 
 
 def _covered_count(decision: Decision) -> int:
-    """How many nominal times the occurrence stands for, itself included."""
+    """How many nominal times the decision's run covers, including its own."""
     if not decision.stretches:
         return decision.behind_count + 1
     return sum(each.count for each in decision.stretches if not each.excluded) + 1
@@ -368,7 +381,7 @@ def _record(
 
 
 def planned(job: Job, plan: Plan, *, run_count: int) -> Job:
-    """The job with a new plan. Once `max_runs` is used up, it has no next time."""
+    """The job with the mark and next time of `plan`. It has no next time once `max_runs` is met."""
     finished = 0 < job.template.max_runs <= run_count
     mark_ms = plan.mark_time_ms
     return replace(

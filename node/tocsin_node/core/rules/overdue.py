@@ -1,9 +1,9 @@
-"""`finish_within`: one event for a run that has not finished in time, or that was skipped.
+"""`finish_within`: raises an `overdue` event if a run does not finish in time, or is skipped.
 
-`state.deadlines` has a record for each unfinished run whose deadline is still ahead. Each job can
-also have one record for its oldest skipped occurrence. That record's event also covers any
-occurrences that are skipped before the event is raised. The leader proposes `RaiseOverdue` when a
-record's time has passed.
+`state.deadlines` has a record for each unfinished run whose event has not been raised. It can also
+have one record per job, for the job's oldest skipped occurrence. Occurrences that are skipped while
+that record exists get no event of their own. The leader proposes `RaiseOverdue` when a record's
+time has passed.
 """
 
 from __future__ import annotations
@@ -30,20 +30,23 @@ def watch(state: State, run: Run) -> None:
 
 
 def skipped(state: State, job: Job, from_ms: int, reason: str) -> None:
-    """Sets the deadline of a skipped occurrence, unless it was skipped on purpose."""
+    """Sets the finish deadline of a skipped occurrence, if its reason is in `_SKIPPED_BY`.
+
+    Other reasons, such as a pause, are intentional and raise no event.
+    """
     within_ms = job.template.finish_within_ms
     if within_ms and reason in _SKIPPED_BY and job.name not in state.deadlines:
         state.put_deadline(FinishDeadline(job.name, job.name, from_ms, from_ms + within_ms, reason))
 
 
 def lapsed(state: State, run: Run, reason: str) -> None:
-    """Keeps the finish deadline of a run that missed its start deadline, as for a skipped time."""
+    """Treats a run that missed its start deadline as skipped, so that it still becomes overdue."""
     if (deadline := state.deadlines.pop(run.name, None)) is not None:
         skipped(state, state.jobs[run.job], deadline.from_ms, reason)
 
 
 def run_ended(state: State, run: Run) -> None:
-    """Removes a run's deadline, and raises its event if the leader has not done so in time."""
+    """Removes an ended run's deadline. If it had already passed, raises the `overdue` event."""
     deadline = state.deadlines.pop(run.name, None)
     if deadline is not None and deadline.until_ms < state.time_ms:
         _raise(state, deadline)
@@ -58,7 +61,8 @@ def raise_overdue(state: State, command: RaiseOverdue) -> Result:
         return Rejected(Reason.NOT_DUE, f"the finish deadline of {command.name} has not passed")
     del state.deadlines[command.name]
     run = state.runs.get(deadline.name)
-    # The record is left behind if the run ended while its job had no `finish_within`.
+    # If an edit removed `finish_within` before the run ended, the run's end did not delete its
+    # deadline. Raise no event for such a leftover.
     if not deadline.skipped and (run is None or checks.ended(run)):
         return Applied()
     return Applied(_raise(state, deadline))

@@ -1,7 +1,8 @@
-"""Fits a run's stored input to its job's current parameters and arguments.
+"""Checks and adapts a run's input when the run switches to its job's current definition.
 
-The checks are those of a trigger, in `tocsin.params`. Rules cannot call the client, which may
-change between releases, so they are repeated here, and a test keeps the two equal.
+The checks repeat those that `tocsin.params` makes for a trigger. Rules cannot call that client
+module, because it may change between releases and all replicas must get the same result. A test
+checks that the two agree.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import JobSpec, Origin, Param, Run
 
-BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})  # they take no arguments
+# The payload of these handlers is not a JSON object of function arguments.
+BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})
 _BRACKETS_MAX = 500
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
@@ -33,18 +35,21 @@ def fits(run: Run, spec: JobSpec) -> bool:
     current = {param.name for param in spec.params}
     removed = [param for param in run.template.params if param.name not in current]
     if current - declared and any(_was_given(param, values) for param in removed):
-        return False  # it may have been renamed, and a default would replace the given value
+        # A parameter that the trigger set is gone, and another is new. If that is a rename, the new
+        # parameter's default would silently replace the trigger's value.
+        return False
     for param in spec.params:
         text = _text(values[param.name]) if param.name in values else param.default
         if text is None or (value := allowed(param, text)) is None:
             return False
         if param.name not in declared and arguments.get(param.name, value) != value:
-            return False  # the new parameter would replace the run's own argument
+            # The new parameter would override an argument of the same name that the trigger gave.
+            return False
     return True
 
 
 def required(spec: JobSpec) -> str:
-    """The name of a parameter that only a trigger can give a value; "" if there is none."""
+    """The name of the first parameter that has no default; "" if there is none."""
     return next((param.name for param in spec.params if param.default is None), "")
 
 
@@ -55,7 +60,7 @@ def _was_given(param: Param, values: dict[str, object]) -> bool:
 
 
 def allowed(param: Param, text: str) -> str | float | None:
-    """The value of some text; None unless it has the parameter's type, choices and bounds."""
+    """Parses a parameter's value. Returns None if it violates the type, choices or bounds."""
     value = _typed(param.type, text)
     if value is None or (
         param.choices and value not in [_typed(param.type, choice) for choice in param.choices]
@@ -98,9 +103,10 @@ def _arguments(run: Run) -> dict[str, object]:
 
 
 def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
-    """A run's origin, with the trigger's own arguments on top of a new definition's.
+    """Returns a run's origin with its arguments updated from definition `old` to `new`.
 
-    An argument of the old definition that the trigger left out of its payload stays out.
+    Arguments that the trigger gave are kept, and the others come from `new`. An argument of `old`
+    that the trigger left out of its payload stays out.
     """
     origin = run.origin
     if origin.payload is None or old.payload == new.payload:
@@ -125,7 +131,8 @@ def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
 def _members(payload: bytes | None, kind: Any) -> dict[str, Any] | None:
     """The members of a JSON object, decoded as `kind`; None for any other payload."""
     payload = payload or b"{}"
-    # The depth at which decoding fails depends on the stack, which differs between replicas.
+    # Do not decode JSON that may be deeply nested. Whether that hits the recursion limit depends on
+    # the call stack, so replicas could get different results.
     if payload.count(b"[") + payload.count(b"{") > _BRACKETS_MAX:
         return None
     try:

@@ -1,6 +1,7 @@
-"""Starts parents, and creates or ends their children in bounded steps.
+"""Starts parent runs, and creates or cancels their children a limited number at a time.
 
-The leader only asks for a parent's next step. What the step does follows from the state.
+Each such batch is a "step". The leader's `AdvanceParent` command names only the parent, and these
+rules work out from the state what the step does.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ _ON_SCHEDULE = frozenset({Cause.SCHEDULE, Cause.MISFIRE})
 
 
 def cannot_start(state: State, run: Run, now_ms: int) -> Rejected | None:
-    """Why a waiting parent cannot start now. Queue and key limits apply to its children."""
+    """Why a waiting parent cannot start now; None if it can.
+
+    The limits of queues and concurrency keys are not checked, as they apply only to its children.
+    """
     own = state.run_indexes[run.job]
     if (refused := lease.not_ready(state, own, run, now_ms)) is not None:
         return refused
@@ -61,7 +65,8 @@ def limit_reason(state: State, run: Run) -> str:
 def is_crowded(state: State, job: str) -> bool:
     """Whether a job has waiting children, and its namespace has too many pending runs.
 
-    Its next parent then stays pending, so that it covers further occurrences.
+    The job's next parent is then not started. While it is pending, new occurrences are merged into
+    it instead of creating more runs.
     """
     own = state.run_indexes[job].children
     if state.schema < 7 or own is None or len(own.pending) + len(own.active) == own.held:
@@ -70,7 +75,7 @@ def is_crowded(state: State, job: str) -> bool:
 
 
 def step_size(state: State, parent: Run) -> int:
-    """At most how many children the next step of a started parent changes; 0 if it has no step."""
+    """The most children that a started parent's next step may create or cancel; 0 if none."""
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
     if parent.cancel_requested:
@@ -78,8 +83,8 @@ def step_size(state: State, parent: Run) -> int:
     if family.created == family.count:
         return 0
     room = capacity.room_for_children(state, namespace_of(parent.job))
-    # Always allow one child at a time. Otherwise waiting parents could fill the limit on pending
-    # runs, and none of them could ever finish.
+    # A parent with no unfinished child may create one even if there is no room. Otherwise waiting
+    # parents could fill the limit on pending runs, and none of them could ever finish.
     return min(STEP, family.count - family.created, max(room, 0 if family.unfinished else 1))
 
 
@@ -132,7 +137,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         cause=Cause.CHILD,
         create_time_ms=state.time_ms,
         create_index=state.index,
-        payload=None,  # read from the parent, so that it is stored once
+        payload=None,  # children use their parent's payload, so that it is stored only once
         child=Child(parent.name, family.count),
     )
     stage = RunProgress(
@@ -146,8 +151,11 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
             if host is None and (parent.hand_retry_count or state.schema < 7):
-                continue  # a retry skips a host that has left; the parent's result reports it
-            host = host or Host(parent.template.queue, label, 0)  # removed; the child will fail
+                # A manual retry skips a host that has left the roster. The parent's result reports
+                # that.
+                continue
+            # A host that has left the roster still gets a child, which will fail.
+            host = host or Host(parent.template.queue, label, 0)
             child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
             if origin.due_time_ms > state.time_ms:
@@ -183,9 +191,10 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
 
 
 def end_children(state: State, command: EndChildren) -> Result:
-    """Ends the named children that are unchanged since `seen_index`, and returns their count.
+    """Fails or cancels the named children, and returns how many.
 
-    From schema 7, if a started parent is named, its uncreated children count as cancelled.
+    A child that has changed since the leader read it, at `seen_index`, is left alone. From schema
+    7, the command may also name a started parent, whose uncreated children then count as cancelled.
     """
     count = 0
     for name in command.runs:
@@ -203,7 +212,8 @@ def end_children(state: State, command: EndChildren) -> Result:
             and state.schema >= 7
         ):
             if hosts.heir_of(state, run) is None:
-                continue  # the next child has started meanwhile, so this one must run too
+                # No waiting child on this host can cover this one any more, so it must run.
+                continue
             _await_heir(state, run, run.origin.child)
         if command.hand_over:
             hosts.hand_over(state, run)

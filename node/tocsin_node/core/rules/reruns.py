@@ -1,4 +1,8 @@
-"""`backfill --downstream`: stores its plan, creates the downstream runs and records their ends."""
+"""`backfill --downstream`: also runs the jobs that need the backfilled job.
+
+A `Rerun` record lists those "downstream" jobs and the times to run. This module stores the record,
+creates the downstream runs and records how they end.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,11 @@ from tocsin_node.core.rules import capacity, checks, needs, params
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-KEPT_PER_NAMESPACE = 20  # plans kept for backfills that have created all their runs
+KEPT_PER_NAMESPACE = 20  # `Rerun` records to keep for backfills that have created all their runs
 
 
 def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
-    """Stores the plan of the backfill that this entry begins, and drops old ones."""
+    """Stores the `Rerun` record of the backfill that this log entry begins, and drops old ones."""
     namespace, kept = namespace_of(jobs[0].job), 1
     for old in reversed(list(state.reruns.values())):
         if old.id in state.wide_active:
@@ -50,7 +54,7 @@ def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int
 
 
 def unfinished(state: State, change: int, job: str) -> Iterator[Run]:
-    """The runs of a job in a rerun that have not ended."""
+    """The unfinished runs of a job that belong to the `--downstream` backfill with id `change`."""
     names = (*state.pending.get(job, ()), *state.active.get(job, ()))
     return (run for run in map(state.runs.__getitem__, names) if run.origin.rerun == change)
 
@@ -111,9 +115,10 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
 
 
 def reuse(state: State, change: int, run: Run) -> None:
-    """Adopts into this backfill a run that an earlier one with the same request id created.
+    """Makes an existing run count as part of backfill `change`.
 
-    Otherwise its downstream runs would wait for a run that is never created.
+    An earlier backfill with the same request id created the run, so this one cannot create a run of
+    that name. Without this, its downstream runs would wait forever.
     """
     if state.schema < 7 or change not in state.reruns:
         return

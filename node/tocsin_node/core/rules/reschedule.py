@@ -21,7 +21,8 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
         return refused
     run = state.runs[command.name]
     due_ms = max(state.time_ms + command.delay_ms, command.at_time_ms)
-    # A run that is due, and stays due, keeps its place in its queue.
+    # Change nothing if both the old and the new time have passed, so that the run keeps its place
+    # in its queue.
     if max(due_ms, run.ready_time_ms) > state.time_ms:
         run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
         run = changed(run, ready_time_ms=due_ms, revision=state.index)

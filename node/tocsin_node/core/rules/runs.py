@@ -81,13 +81,15 @@ from tocsin_node.core.store.runs import (
 )
 from tocsin_node.core.store.state import State
 
-_SUCCEEDED = AttemptOutcome.SUCCEEDED  # a global is faster than an enum attribute
+_SUCCEEDED = AttemptOutcome.SUCCEEDED  # reading a global is faster than reading an enum member
 _ALLOW = Overlap.ALLOW
 _BACKFILL = Cause.BACKFILL
 _FAILED = RunState.FAILED
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time
 CHECKPOINT_BYTES_MAX = 16 * 1024
-HISTORY_STEP = 2_000  # runs of a deleted job per command; the job cleaner proposes further steps
+# The most runs of a deleted job that one command removes. The leader proposes further commands
+# until none is left.
+HISTORY_STEP = 2_000
 DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 LAPSED = "start deadline passed"
 
@@ -97,7 +99,7 @@ def grant(state: State, command: Grant) -> Result:
 
 
 def grant_all(state: State, group: Grants) -> list[Result]:
-    """Grants runs in order; each is checked against the grants before it."""
+    """Grants runs in order. Each grant counts toward the limits checked for the next."""
     index, now_ms, runs, changed_runs = state.index, state.time_ms, state.runs, state.changed_runs
     results: list[Result] = []
     first_attempts: dict[tuple[int, int], RunProgress] = {}
@@ -112,7 +114,8 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         scopes = limits.applicable(state, own, run) if refusal is None else ()
         if scopes:
             refusal = limits.refused_by(run, scopes, now_ms)
-        # Grants in one entry share a token, but a token must order runs that exclude each other.
+        # All grants in one log entry get the same fencing token. Two attempts of one run, or two
+        # runs that may not overlap, need different tokens, and so different entries.
         if spec.fan_out is not None:
             refusal = refusal or children.grant_refusal(state, run)
         elif own.granted_index == index and (
@@ -140,7 +143,10 @@ def grant_all(state: State, group: Grants) -> list[Result]:
 
 
 def start_parent(state: State, run: Run, family: Family) -> Run:
-    """Makes a parent an active run of its job. Its `last_token` only marks it as started."""
+    """Starts a parent run, which makes it LEASED although no worker holds it.
+
+    `last_token` is set only to show that the run has started. It is not used for fencing.
+    """
     own, index = state.run_indexes[run.job], state.index
     if own.active and state.pauses:
         holds.make_way(state, own, run)
@@ -154,12 +160,17 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
 def _leased(
     state: State, group: Grants, run: Run, first_attempts: dict[tuple[int, int], RunProgress]
 ) -> RunProgress:
-    """Returns a run's progress after its grant. `first_attempts` caches it for similar new runs."""
+    """Returns a run's `stage` as it is after a grant.
+
+    Runs that have not changed since their creation can share the result, and `first_attempts`
+    caches it for them.
+    """
     before, duration_ms = run.stage, run.template.lease_duration_ms
     is_new = before.revision == run.origin.create_index and not (
         before.last_token or before.hand_retry_count or before.refused_count
     )
-    key = before.ready_time_ms, duration_ms  # all that differs between new runs' progress
+    # For such unchanged runs, the result depends only on these two values.
+    key = before.ready_time_ms, duration_ms
     after = first_attempts.get(key) if is_new else None
     if after is None:
         holder = group.worker_id, group.instance_id
@@ -200,10 +211,11 @@ def complete(state: State, command: Complete) -> Result:
 
 
 def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
-    """Records successes in order. Runs that shared a progress record share the new one too."""
+    """Records successes in order. Runs that shared one `stage` object share the new one too."""
     results: list[Result] = []
     runs, changed_runs, previous = state.runs, state.changed_runs, None
-    # (new, old) progress by `id(old)`. Keeping the old object stops its id from being reused.
+    # Maps `id(old stage)` to (new stage, old stage). Keeping a reference to the old stage stops
+    # Python from reusing its id.
     shared: dict[int, tuple[RunProgress, RunProgress]] = {}
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
@@ -238,7 +250,10 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
 
 
 def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
-    """Acknowledges a repeated report, and rejects any other that lacks the live lease."""
+    """Handles a worker's report whose token is not that of the run's current lease.
+
+    A repeat of a report that was already recorded succeeds. Any other is rejected.
+    """
     for attempt in reversed(run.attempts):
         if attempt.token == token and attempt.outcome is outcome:
             return Applied(run, repeated=True)
@@ -320,7 +335,11 @@ def fail_unmet(state: State, command: FailUnmet) -> Result:
 
 
 def _close_ranges(state: State, run: Run) -> None:
-    """Makes a run's RUN outcome in the ledger final, as it can no longer miss its deadline."""
+    """Removes a run's name from its RUN range in the ledger, so that the range can be merged.
+
+    The name is there so that `lapse` can change the range to SKIPPED. Call this when the run can no
+    longer miss its start deadline.
+    """
     awaits = run.awaits_needs and run.template.start_deadline_ms is not None
     if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
         rewrite_ranges(
@@ -334,7 +353,7 @@ def _close_ranges(state: State, run: Run) -> None:
 
 
 def lease_used(state: State, command: LeaseUsed) -> Result:
-    """Records a lease's time without a heartbeat. Only `Expire` ends the lease."""
+    """Records how long a lease has gone without a heartbeat. This never ends the lease."""
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
@@ -450,16 +469,18 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
     )
     request = replace(known, subject=swept.words())
     if request_id in state.requests:
-        state.requests[request_id] = request  # keeps its position in the eviction order
+        # Update the record in place, so that it keeps its position in the eviction order.
+        state.requests[request_id] = request
     else:
         state.requests.remember(request_id, request, state.limits, state.schema)
     return Applied(swept)
 
 
 def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
-    """Whether a cancel or retry by filter, begun at log `index`, has yet to change a run.
+    """Whether a request that cancels or retries all runs matching a filter must still change `run`.
 
-    This excludes runs that were created later, and retried runs that have ended again.
+    `index` is the log index at which the request began. Runs created after that are left alone, and
+    so are runs that ended after it, so that no run is retried twice.
     """
     if not retry:
         return not checks.ended(run) and not run.cancel_requested and run.create_index <= index
@@ -550,7 +571,9 @@ def restart(state: State, run: Run) -> None:
     """Retries a waiting run with its job's current definition, without ending it first."""
     _close_ranges(state, run)
     _requeue(state, run, current_definition=True)
-    if run.state is RunState.PENDING:  # `put_run` indexes only a change of state
+    # The run was PENDING and still is, so `put_run` did not update the indexes. Do that here, as
+    # its queue may have changed.
+    if run.state is RunState.PENDING:
         own = state.index_for(run)
         LEAVE[run.state](state, own, run)
         enter_pending(state, own, state.runs[run.name])
@@ -584,7 +607,8 @@ def cancel(state: State, run: Run, reason: str) -> None:
     _close_ranges(state, run)
     run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
     if run.state is RunState.LEASED and run.stage.family is not None:
-        run = children.with_family(state, run, run.stage.family)  # later steps cancel its children
+        # The children are cancelled afterwards, in batches (see parents.py).
+        run = children.with_family(state, run, run.stage.family)
     elif run.lease is None:
         run = leases.finish(
             run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=reason
@@ -593,7 +617,11 @@ def cancel(state: State, run: Run, reason: str) -> None:
 
 
 def settle(state: State, run: Run) -> None:
-    """Stores a changed run. If it has ended, also starts dependants, notifies and evicts."""
+    """Stores a changed run, and raises any events that the change causes.
+
+    If the run has ended, this also creates the runs of dependent jobs and evicts the job's old
+    runs.
+    """
     put_run(state, run)
     if checks.ended(run):
         _after_end(state, run, state.run_indexes[run.job])

@@ -1,4 +1,7 @@
-"""Opens and ends the sessions of single sign-on. The leader has verified the ID token."""
+"""Opens and ends single sign-on sessions.
+
+The leader verifies the identity provider's ID token before it proposes a sign-in.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ SWEPT_PER_SIGN_IN = 50  # each sign-in checks this many of the oldest sessions, 
 
 
 def sign_in(state: State, command: SignIn) -> Result:
-    """Opens a session and returns it. A principal at its limit loses an old session."""
+    """Opens and returns a session. If the principal has too many, one of its older ones ends."""
     access, store, session = state.access, state.access.sign_ins, command.session
     old = store.active(session.id, state.time_ms)
     if old is not None and (old.sha256, old.principal) == (session.sha256, session.principal):

@@ -1,8 +1,8 @@
-"""Splits batches whose commands start or cancel many runs that they do not name.
+"""Splits a batch of commands over several log entries if it would create or cancel many runs.
 
-The size of a log entry bounds the work of applying it, with two exceptions. The runs of dependants
-and subscriptions are created in the entry that ends a run, and an occurrence under `cancel_running`
-cancels all active runs of its job.
+The size of a log entry normally bounds the work of applying it. There are two exceptions: the end
+of a run creates the runs of its dependants and subscriptions, and an occurrence under
+`cancel_running` cancels all active runs of its job.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tocsin_node.core.store.state import State
 
 # Limit on the runs that one part of a batch creates or cancels. A single command may exceed it.
 PART_RUNS = 1_000
-FREE_RUNS = 4  # runs that a batch may create without being heavy, plus one per command
+FREE_RUNS = 4  # `is_heavy` allows a batch to create or cancel this many runs, plus one per command.
 _ENDINGS = (Complete, Expire, FailUnmet, Lapse, Release)
 _Deciding = Fire | SettleJob | UpdateJob | PauseJob | ResumeJob | ReplanJob
 _MAY_DECIDE = Fires | ApplyJobs | _Deciding
@@ -53,11 +53,12 @@ def is_heavy(state: State, batch: Batch) -> bool:
 
 
 def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRuns]:
-    """Yields `CancelRuns` batches to apply before a command that would cancel too many runs.
+    """Yields commands that cancel in advance the runs that `cancel_running` would cancel.
 
-    Each goes in a log entry of its own, and stays in effect even if the batch is then lost or
-    rejected. The batch's occurrences are then still due, and are decided again under the job's
-    misfire policy and start deadline.
+    This applies only if one command of `batch` would cancel more than `PART_RUNS` runs. Each
+    yielded command goes in a log entry of its own, and stays in effect even if `batch` is then lost
+    or rejected. The occurrences in `batch` are then still due, and are decided again under the
+    job's misfire policy and start deadline.
     """
     for one in batch:
         if _by_cancel_running(state, one) <= PART_RUNS:
@@ -70,7 +71,10 @@ def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRun
 
 
 def split(state: State, batch: Batch) -> Iterator[Batch]:
-    """The same commands in the same order, in parts of bounded work."""
+    """Divides a batch into parts, keeping the order of its commands.
+
+    Each part creates or cancels at most `PART_RUNS` runs, unless one command alone exceeds that.
+    """
     part: list[Command | Group] = []
     total = 0
     for one in _singles(batch):
@@ -84,7 +88,10 @@ def split(state: State, batch: Batch) -> Iterator[Batch]:
 
 
 def cancellable(state: State, runs: Sequence[str]) -> tuple[str, ...]:
-    """The longest prefix of the runs that one command may cancel; at least the first."""
+    """Returns as many of the first runs as one command may cancel, and always at least one.
+
+    Cancelling a run can create a run of each dependent job, and `PART_RUNS` limits their total.
+    """
     total = 0
     for at, run in enumerate(runs):
         total += _dependants(state, run)
@@ -102,7 +109,7 @@ def _singles(batch: Batch) -> Iterator[Command | Group]:
 
 
 def work(state: State, one: Command | Group) -> int:
-    """An estimate of the runs that a command or group creates or cancels without naming them."""
+    """Estimates how many runs a command or group creates or cancels as a side effect."""
     has_followers = state.dependants or state.subscriptions or state.families.lanes
     created = _created(state, one) if has_followers else 0
     return created + (_by_cancel_running(state, one) if isinstance(one, _MAY_DECIDE) else 0)
@@ -171,7 +178,7 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
 
 
 def _covered(state: State, child: Run) -> int:
-    """At most how many earlier parents wait for a child, because it covers their times."""
+    """An upper bound on the earlier parents that wait for this child's result (see children.py)."""
     if child.covers_count <= 1 or not hosts.is_on_schedule(child):
         return 0
     return max(0, min(child.covers_count, state.run_indexes[child.job].held) - 1)

@@ -1,4 +1,4 @@
-"""Moves waiting runs to the queue and handler that their job has after an edit."""
+"""On request, switches waiting runs to their job's current queue and handler after an edit."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Collects the events of a subscription with `summary_ms` into few runs.
+"""Batches the events of a subscription with `summary_ms`, so that one run delivers many.
 
-An event joins the subscription's newest run if no worker has had that run yet. Otherwise it starts
-a run that is due one interval after the newest. A summary is therefore an ordinary replicated run,
-and is retried whole if its sender dies.
+Such a run is a "summary". An event is added to the subscription's newest run if that run has never
+been granted. Otherwise the event gets a new run, due `summary_ms` after the newest. A summary is an
+ordinary replicated run, so all its events are sent again if its worker dies.
 """
 
 from __future__ import annotations
@@ -15,13 +15,15 @@ from tocsin_node.core.model import Event, EventKind, Job, Run, RunState, changed
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-EVENTS_MAX = 100  # in one summary
+EVENTS_MAX = 100  # the most events that one summary holds
 # Once a subscription has more than `FULL_SUMMARIES_MAX` unfinished runs, a summary holds at most
 # `EVENTS_MAX_BEHIND` events. That bounds the memory used while its receiver is down.
 FULL_SUMMARIES_MAX = 100
 EVENTS_MAX_BEHIND = 10
-ERROR_CHARS_MAX = 200  # of each event in a summary
-_SEARCHED_MAX = 10  # newest runs to search, because test runs carry no event
+ERROR_CHARS_MAX = 200  # the longest error message kept for each event in a summary
+# How many of a subscription's newest runs `_newest` searches for one with an event. Runs that were
+# triggered to test the subscription have none.
+_SEARCHED_MAX = 10
 
 
 def join(state: State, subscription: Job, event: Event) -> bool:
@@ -36,8 +38,8 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     events = run.event.events or (_brief(run.event),)
     if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
         return False
-    # The summary names its own run, so that a notification worker too old to know summaries still
-    # shows where to find the events.
+    # Put this run's own name in the summary event. A worker too old to understand summaries then
+    # still sends a message that names the run, where the user can find the events.
     summary = Event(EventKind.SUMMARY, run.job, run.uid, run.name, event.index, event.time_ms)
     origin = replace(run.origin, event=replace(summary, events=(*events, _brief(event))))
     put_run(state, changed(replace(run, origin=origin), revision=state.index))
@@ -49,7 +51,8 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     run = _newest(state, subscription)
     if run is None:
         return state.time_ms
-    # The newest summary is full but not due yet, so make the new one due at the same time.
+    # The newest summary could not take the event, but is not due yet. Make the new one due at the
+    # same time, and at most one interval from now.
     if run.due_time_ms > state.time_ms:
         return min(run.due_time_ms, state.time_ms + interval_ms)
     return max(state.time_ms, run.due_time_ms + interval_ms)

@@ -1,7 +1,7 @@
 """The progress of a request that cancels or retries runs by filter.
 
-Such a request is applied in slices. Only its counts are stored, with its request id; the state
-shows which runs are left (see `runs.concerns`).
+Such a request is applied by several commands, each for some of the runs. Only its counts are
+stored, under its request id. `runs.concerns` tells from a run itself whether it is still to do.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Rules for a team's own principals, named `NAMESPACE:name`, and for the owners who manage them.
+"""Rules for principals that belong to one namespace, and for the owners who manage them.
 
-Such principals exist only from schema 6, so these rules change nothing about older log entries.
+Here a "team" is a namespace, and its principals are named `NAMESPACE:name`. They exist only from
+schema 6, so these rules change nothing about older log entries.
 """
 
 from __future__ import annotations
@@ -18,12 +19,16 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
 
-TOKENS_MAX = 100  # active or suspended, per team
-STORED_TOKENS_MAX = 1_000  # including revoked and expired ones
-PRINCIPALS_MAX = 100  # per request; when a team has more in all, its idle principals are removed
+TOKENS_MAX = 100  # active or suspended tokens per team
+STORED_TOKENS_MAX = 1_000  # tokens per team, including revoked and expired ones
+# The most principals that one owner's request may list. If a request takes the team's total above
+# this, its principals without a usable token are removed (see `idle_principals`).
+PRINCIPALS_MAX = 100
 SESSIONS_PER_TOKEN_MAX = 5
 LIFETIME_MAX_MS = 90 * DAY_MS
-CLOCK_SLACK_MS = DAY_MS // 24  # a caller whose clock is ahead still gets the longest lifetime
+# A requested expiry may exceed `LIFETIME_MAX_MS` by this much, in case the caller's clock is ahead.
+# It is then shortened instead of rejected.
+CLOCK_SLACK_MS = DAY_MS // 24
 RECORDS_MAX = 45_000  # owners cannot add principals or tokens beyond this cluster-wide total
 
 _WORKER = "worker:"
@@ -52,13 +57,13 @@ class Grants:
         return holders
 
     def is_foreign(self, team: str, role: str) -> bool:
-        """Whether this is a worker role for a queue that another namespace has."""
+        """Whether `role` lets a worker serve a queue that a namespace other than `team` may use."""
         if not (team and role.startswith(_WORKER)):
             return False
         return any(name != team for name in self._holders.get(role.removeprefix(_WORKER), ()))
 
     def confined(self, principal: Principal) -> Principal:
-        """Returns a team's principal without worker roles for queues that other namespaces have."""
+        """Returns a team's principal without its worker roles for queues that others may use."""
         team = team_of(principal.name)
         roles = tuple(role for role in principal.roles if not self.is_foreign(team, role))
         return principal if roles == principal.roles else replace(principal, roles=roles)
@@ -92,8 +97,9 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
     stored = len(added)
     usable = len(added)
     for token in access.tokens.values() if added else ():
-        # If a session's parent has the id of a new token, that parent is a root token. Reusing its
-        # id would end its sessions.
+        # A login session stores in `parent` the id of the token that opened it. The ids in `added`
+        # are not stored, so a match means a root token from the cluster file. Reject the new token,
+        # because adding it would end that root token's sessions.
         if token.parent in added:
             return Rejected(Reason.TOKEN_EXISTS, "a token id is in use", {"token": token.parent})
         if token.principal.startswith(f"{team}:") and not token.parent:

@@ -1,11 +1,11 @@
-"""Stores the time zone rules that the cluster plans with, and begins tzdata updates.
+"""Stores the time zone rules that schedules are evaluated with, and begins tzdata updates.
 
-Each schedule names the tzdata release of its zone's rules. Every leader therefore plans with the
-same rules, whatever its host has installed, and an audit can use those of the past. The rules are
-opaque bytes here.
+Each schedule names the tzdata release of its zone's rules. Every leader therefore uses the same
+rules, whatever its host has installed, and an audit of past occurrences can use the rules that
+applied then. This module treats the rules as opaque bytes.
 
-Only zones in use are stored, at two or three kilobytes each, and again only when their rules
-change. The newest `RULES_MAX` versions of a zone are kept, which limits how far back audits go.
+Only zones in use are stored, at two or three kilobytes each. A zone gets a new version only when
+its rules change. The newest `RULES_MAX` versions are kept, which limits how far back audits go.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tocsin_node.core.store.state import State
 
 ZONES_MAX = 1_000  # tzdata has about 600
 RULES_MAX = 4  # stored versions of one zone's rules
-RULES_BYTES_MAX = 64 * 1024  # of one zone in one release
+RULES_BYTES_MAX = 64 * 1024  # the size limit for one version of one zone's rules
 FIXED = ("UTC", "Etc/UTC")  # zones whose rules never change
 
 
@@ -46,13 +46,13 @@ def zone_of_calendar(spec: CalendarSpec) -> str | None:
 
 
 def with_rules(state: State, schedule: Schedule) -> Schedule:
-    """The schedule with its zone's current rules, for a new plan."""
+    """Returns the schedule, set to use the cluster's current rules for its time zone."""
     key = zone_of(schedule)
     return schedule if key is None else replace(schedule, rules=state.zones.get(key, ""))
 
 
 def bare(schedule: Schedule) -> Schedule:
-    """Returns a schedule as its author wrote it, without its tzdata release and corrections."""
+    """Returns a schedule as its author wrote it, without the fields that track tzdata updates."""
     if not schedule.rules:
         return schedule
     return replace(schedule, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="")
@@ -65,7 +65,7 @@ def rules_before(state: State, key: str, release: str) -> str:
 
 
 def refusal(state: State, spec: JobSpec) -> Rejected | None:
-    """Rejects a definition whose zone rules changed after it was planned."""
+    """Rejects a job definition if its time zone rules have changed since the leader read them."""
     for schedule in spec.schedules if state.zones else ():
         key = zone_of(schedule)
         if key is not None and state.zones.get(key, "") != schedule.rules:
@@ -89,7 +89,10 @@ def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
 
 
 def set_zones(state: State, command: SetZones) -> Result:
-    """Stores zone rules. A new zone uses them at once, and others when an update begins."""
+    """Stores time zone rules.
+
+    A zone that had no rules uses them at once. Any other zone switches to them in `begin_tzdata`.
+    """
     for rules in command.rules:
         named = rules.key, rules.release
         if named in state.zone_rules or len(rules.data) > RULES_BYTES_MAX:
@@ -127,7 +130,8 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     changed = dict.fromkeys(command.zones)
     for calendar in list(state.calendars.values()) if changed else ():
         if calendar.spec.time_zone in changed:
-            # Give the calendar a new version, which its jobs receive together with the new rules.
+            # Give the calendar a new version that uses the new rules. Each of its jobs switches to
+            # that version when this update replans the job.
             spec = replace(calendar.spec, rules=release)
             put_calendar(state, replace(calendar, version=state.index, spec=spec))
     total = command.total if changed else 0
