@@ -1,10 +1,12 @@
-"""Keeps the users of a limited queue in one shard, so that one `apply` counts all their grants.
+"""Keeps all namespaces that use a queue with a concurrency or rate limit in one shard.
 
-Home gives each limited queue an anchor, which is a namespace, and copies it to all shards. Only
-the shard that owns the anchor accepts a new user of the queue, so the limit follows a move.
+That shard sees all the queue's grants, so it can enforce the limit alone. The home shard picks one
+namespace as the queue's "anchor", and copies that choice to all shards. Only the shard that owns
+the anchor lets a further namespace use the queue, so the limit moves along with the anchor.
 
-To choose an anchor, home first closes the queue to new users. Once every shard has applied that,
-their lists of users can only shrink. Home reads the lists and opens the queue again.
+To choose an anchor, home first closes the queue to further namespaces. Once every shard has applied
+that, each shard's list of namespaces that use the queue can only shrink. Home then reads the lists,
+picks the anchor and opens the queue again.
 """
 
 from __future__ import annotations
@@ -61,7 +63,8 @@ def gate_refusal(state: State, command: c.Command) -> Rejected | None:
         return None
     if state.sharding.shard_id != HOME:
         if isinstance(command, c.PauseGate) and command.until_ms and not command.paused:
-            return None  # a timed pause ends even while home is down
+            # Any shard may end a pause whose time is up, so that it ends even while home is down.
+            return None
         return not_home(command.name)
     if isinstance(command, c.SetGate) and (command.max_held or command.rate_runs):
         anchor = state.sharding.anchors.get(command.name)
@@ -78,14 +81,14 @@ def gate_changed(state: State, command: c.SetGate | c.DeleteGate) -> None:
 
 
 def anchor_all(state: State) -> None:
-    """Anchors the limited queues when the first shard is added, and all users are at home."""
+    """Gives each limited queue an anchor. Called while home is still the only shard."""
     queues = [name for kind, name in state.gates if kind is ScopeKind.QUEUE]
     for queue, names in users(state, (name for name in queues if is_limited(state, name))).items():
         state.sharding.put(Anchor(queue, min(names, default="")))
 
 
 def close_queue(state: State, command: c.CloseQueue) -> Result:
-    """Closes a queue to new namespaces. Returns the index that `OpenQueue` must name."""
+    """Closes a queue to new namespaces. Returns the log index to pass back in `OpenQueue`."""
     if state.sharding.shard_id != HOME:
         return not_home(command.queue)
     anchor = state.sharding.anchors.get(command.queue, Anchor(command.queue, ""))

@@ -1,7 +1,7 @@
 """The tables that the home shard copies into every other shard's log, and how a shard stores them.
 
-To copy another table, add it to `TABLES`. Its records must be immutable, and `marker` must change
-when they do.
+To copy another table, add it to `TABLES`. Its records must be immutable objects, and the result of
+`marker` must change whenever one is added, replaced or removed.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ class Table(NamedTuple):
     """One copied table.
 
     Attributes:
-        rows: the records by key. On a shard, it returns what `put` has stored.
+        rows: returns the records by key: the originals on the home shard, or the copy on another.
         put, remove: change a shard's copy. They must not raise, even for an unknown key.
-        authenticates: for a table of credentials, whether a record lets its holder in.
+        authenticates: for a table of credentials, whether a record is valid for authentication.
     """
 
     name: str
@@ -141,7 +141,7 @@ TABLES: Mapping[str, Table] = {table.name: table for table in _TABLES}
 
 
 def marker(state: State) -> object:
-    """A value that changes with each entry at home that may have changed a copied table."""
+    """A value that changes whenever a log entry of the home shard may have changed these tables."""
     access = state.access
     return (
         access.changed_index,
@@ -157,9 +157,10 @@ def decode_row(table: str, data: bytes) -> Any:
 
 
 def copy_rows(state: State, command: CopyRows) -> Result:
-    """Updates this shard's copy, unless the rows were computed for another revision of it.
+    """Applies changed rows to this shard's copy of the tables.
 
-    That check keeps a late sender from undoing newer changes.
+    The command is rejected if the copy has changed since the sender read it, so that a delayed
+    command cannot undo newer changes.
     """
     copied = state.sharding.copied
     if not state.sharding.shard_id:

@@ -8,11 +8,11 @@ from tocsin_node.core.movement import Exclusive, ExclusiveKind
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
-TIMEOUT_MS_MAX = 3_600_000  # a longer operation renews its record
+TIMEOUT_MS_MAX = 3_600_000  # an operation that takes longer must renew the lock
 
 
 def current(state: State) -> Exclusive | None:
-    """The operation that is running, unless its time is up."""
+    """The operation that holds the lock; None if there is none, or its lock has expired."""
     if (move := state.moves.unfinished()) is not None:
         return Exclusive(ExclusiveKind.MOVE, str(move.epoch), 0)
     held = state.moves.exclusive
@@ -38,7 +38,7 @@ def refusal(state: State) -> Rejected | None:
 
 
 def placement_refusal(state: State) -> Rejected | None:
-    """Why a new namespace cannot be placed now. Clients retry this error."""
+    """Refuses to assign a shard to a new namespace during a backup. Clients retry this error."""
     held = current(state)
     if held is None or held.kind is not ExclusiveKind.BACKUP:
         return None

@@ -1,8 +1,11 @@
-"""Keeps each fence in one shard, because tokens of different shards cannot be compared.
+"""Keeps each fence in one shard, because fencing tokens of different shards cannot be compared.
 
-With `auth:`, namespaces whose prefixes overlap share a shard, and home checks this when it grants a
-prefix or places a namespace. Without `auth:`, a fence is stored in the shard of the namespace that
-its name starts with, or else in the home shard.
+With authentication (`auth:` in the cluster file), a namespace may use fences whose names start with
+a prefix granted to it. Namespaces whose prefixes overlap must share a shard. The home shard checks
+this when it grants a prefix or assigns a namespace to a shard.
+
+Without authentication, a fence is stored in the shard of the namespace that its name starts with,
+or else in the home shard.
 """
 
 from __future__ import annotations
@@ -27,13 +30,13 @@ class Tie(NamedTuple):
 
 
 def tie_refusal(problem: str, namespace: str, shard: int) -> Rejected:
-    """Rejects a write, and names the move that would allow it."""
+    """Returns the error for a write that would tie two shards, with a move that would allow it."""
     message = f"{problem}; to allow this, run `tocsin shard move {namespace} --to {shard}`"
     return Rejected(Reason.SHARDS_TIED, message, {"namespace": namespace, "shard": str(shard)})
 
 
 def fence_namespace(state: State, fence: Fence) -> str:
-    """The namespace that a fence moves with; "" if it stays at home."""
+    """The namespace that a fence moves with; "" if the fence always stays in the home shard."""
     return namespace_of(fence.run) if state.access.enabled else _named(fence.resource)
 
 
@@ -42,7 +45,7 @@ def _named(resource: str) -> str:
 
 
 def advance_refusal(state: State, command: AdvanceFence) -> Rejected | None:
-    """Without `auth:`, rejects a fence that lives in another shard."""
+    """Without authentication, refuses to advance a fence that belongs to another shard."""
     sharding, namespace = state.sharding, _named(command.resource)
     if not sharding.is_sharded or state.access.enabled:
         return None
@@ -87,7 +90,7 @@ def overlaps(policies: Iterable[NamespacePolicy]) -> Iterator[Tie]:
 
 
 def groups(found: Iterable[Tie]) -> dict[str, list[str]]:
-    """For each namespace with a tie, all that it is tied to, including itself."""
+    """Maps each tied namespace to its group: itself and all it is tied to, directly or not."""
     neighbours: dict[str, list[str]] = defaultdict(list)
     for one, other, _ in found:
         neighbours[one].append(other)
@@ -105,7 +108,7 @@ def groups(found: Iterable[Tie]) -> dict[str, list[str]]:
 
 
 def located(state: State, namespace: str) -> int | None:
-    """At home, the shard of a namespace; None if it can still be placed anywhere."""
+    """The shard of a namespace; None if it has none yet. Call this only on the home shard."""
     if (placement := state.sharding.directory.get(namespace)) is not None:
         return placement.shard
     return HOME if _has_data(state, namespace) else None
@@ -128,7 +131,7 @@ def _has_data(state: State, namespace: str) -> bool:
 
 
 def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected | None:
-    """At home, rejects a new set of policies whose fence prefixes would tie two shards."""
+    """Rejects policies whose fence prefixes would tie two shards. Runs on the home shard."""
     after = list(overlaps(policies))
     before = groups(overlaps(state.access.namespaces.values()))
     grouped, checked = groups(after), set[str]()
@@ -150,6 +153,6 @@ def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected
 
 
 def is_moving(state: State, namespace: str) -> bool:
-    """At home, whether a move of the namespace has begun and not ended."""
+    """Whether a move of the namespace is in progress. Call this only on the home shard."""
     move = state.moves.unfinished()
     return move is not None and namespace in move.namespaces

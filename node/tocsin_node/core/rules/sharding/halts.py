@@ -14,7 +14,7 @@ from tocsin_node.core.movement import Step
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Halt
 
-HALTS_MAX = 16  # per namespace; older ones count as ordinary time again
+HALTS_MAX = 16  # halts kept per namespace; older ones no longer extend any deadline
 _HALTED = (Step.QUIET, Step.SEALED)
 
 
@@ -62,7 +62,10 @@ def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
 
 
 def with_grace(state: State, job: Job, now_ms: int) -> Job:
-    """Returns the job for planning, with its misfire grace extended by the halts within it."""
+    """Returns a temporary copy of the job, with `misfire_grace` extended by recent halts.
+
+    The leader uses the copy to decide due occurrences, so that a halt does not make them misfires.
+    """
     start_ms = plain_ms = now_ms - job.template.misfire_grace_ms
     for first_ms, last_ms in reversed(_halts(state, job.name, now_ms)):
         if last_ms >= start_ms and first_ms < now_ms:
@@ -73,10 +76,10 @@ def with_grace(state: State, job: Job, now_ms: int) -> Job:
 
 
 def causes_overlap(state: State, job: str, due_ms: int, others: Iterable[Run]) -> bool:
-    """Whether an occurrence may overlap a job's other runs only because a halt delayed them.
+    """Whether a halt may be the only reason that a job is still busy when an occurrence is due.
 
-    A halt delays runs by at most its length, so this can be true only until that long after the
-    halt ends.
+    A halt delays runs by at most its own length. So after a halt of one minute, this can be true
+    only for occurrences due during the halt or in the minute after it.
 
     Args:
         others: the job's runs that are leased or wait for a retry.
@@ -90,4 +93,5 @@ def causes_overlap(state: State, job: str, due_ms: int, others: Iterable[Run]) -
 def _is_delayed(run: Run, halted_ms: int, due_ms: int) -> bool:
     if run.lease is not None:
         return run.lease.grant_time_ms >= halted_ms
-    return run.ready_time_ms <= due_ms  # otherwise its backoff is the cause
+    # If the retry was not ready by `due_ms`, its backoff delayed it, not the halt.
+    return run.ready_time_ms <= due_ms

@@ -17,7 +17,7 @@ BATCH_MAX = 200  # queues in one command
 
 
 def old_worker_queues(state: State) -> set[str]:
-    """The queues that such workers served in the last 30 days, or at most a day before that."""
+    """The queues that workers without shard support have served in the last 30 to 31 days."""
     since_ms = state.time_ms - KEPT_MS
     return {queue for queue, at_ms in state.sharding.old_workers.items() if at_ms > since_ms}
 
@@ -39,7 +39,7 @@ def record_old_workers(state: State, command: RecordOldWorkers) -> Result:
         if at_ms <= state.time_ms - KEPT_MS:
             del record[queue]
     for queue in command.queues[:BATCH_MAX]:
-        record.pop(queue, None)  # keeps the oldest first
+        record.pop(queue, None)  # remove and insert again, to keep `record` ordered by time
         if len(record) < QUEUES_MAX:
             record[queue] = state.time_ms
     return Applied(None)

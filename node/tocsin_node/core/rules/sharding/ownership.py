@@ -1,6 +1,7 @@
 """Rejects commands for a namespace that this shard does not own, or that is being moved.
 
-The directory only routes calls. These checks are what keeps a namespace in one shard.
+The directory, which maps namespaces to shards, is used only to route calls. These checks are what
+guarantees that only one shard changes a namespace.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.state import State
 
 _FROZEN = (Phase.SEALED, Phase.RECEIVING)
-# Commands rejected in a move's QUIET phase: no run starts, and no start deadline passes.
+# Commands that are rejected while a move has put the namespace in `Phase.QUIET`. In that phase, no
+# job fires, no run starts, and no run is cancelled for missing its start deadline.
 _STOPPED_BY_QUIET = (c.Fire, Fires, c.Grant, Grants, c.Lapse)
 
 
@@ -49,7 +51,8 @@ def moving(namespace: str) -> Rejected:
 def command_refusal(state: State, command: c.Command) -> Rejected | None:
     """Rejects a whole command if any namespace that it touches is moving or not owned here.
 
-    A batch is not applied in part, so its request id is not stored and it can be sent again.
+    No item of a rejected batch is applied and its request id is not stored, so the caller can send
+    the same request again.
     """
     is_stopped = isinstance(command, _STOPPED_BY_QUIET) or _starts_parent(state, command)
     for namespace in touches.namespaces(state, command):
@@ -83,7 +86,10 @@ def apply_group(
 
 
 def _only(group: Group, kept: list[bool]) -> Group:
-    """The group with some of its items. Each of its lists is a column."""
+    """Returns the group with only the items for which `kept` is True.
+
+    Each list field of a group has one element per item, so all of them are filtered.
+    """
     fields = ((name, getattr(group, name)) for name in group.__struct_fields__)
     columns = {name: list(compress(value, kept)) for name, value in fields if type(value) is list}
     return replace(group, **columns)

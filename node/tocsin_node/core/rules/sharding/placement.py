@@ -1,4 +1,4 @@
-"""Gives a new namespace its first shard: home decides, and that shard then adopts it."""
+"""Assigns a new namespace to a shard. The home shard chooses, and the chosen shard accepts it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tocsin_node.core.rules.sharding import exclusive, fence_ties, ownership, to
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, ShardState
 from tocsin_node.core.store.state import State
 
-PLACEMENTS_MAX = 100_000  # rows of the directory
+PLACEMENTS_MAX = 100_000  # the most namespaces that can be assigned to shards
 
 _CREATING = (CreateJob, CreateJobs, ApplyJobs, SetCalendar, SetGate, PauseGate)
 
@@ -96,5 +96,7 @@ def adopt_namespace(state: State, command: AdoptNamespace) -> Result:
     if namespace in sharding.ownership or sharding.shard_id == HOME:
         return ownership.refusal(state, namespace) or Applied(repeated=True)
     sharding.put(Ownership(namespace, command.epoch, Phase.ACTIVE))
-    sharding.raise_index(command.epoch)  # so that a watch begun at home can resume by revision
+    # `epoch` is a log index of the home shard. Make this shard's later indexes higher, so that a
+    # watch of the namespace that began on the home shard can resume here from its revision.
+    sharding.raise_index(command.epoch)
     return Applied()

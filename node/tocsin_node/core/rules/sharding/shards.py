@@ -68,7 +68,7 @@ def found_shard(state: State, command: FoundShard) -> Result:
 
 
 def merge_shard(state: State, shard: Shard) -> None:
-    """Stores a copy of home's record, unless this shard knows a later state."""
+    """Stores the home shard's record of a shard, unless that would not advance its known state."""
     known = state.sharding.shards.get(shard.id)
     if known is None or _ORDER.index(known.state) < _ORDER.index(shard.state):
         state.sharding.put(shard)

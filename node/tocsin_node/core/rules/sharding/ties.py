@@ -56,7 +56,8 @@ def _closure(
             if other not in found:
                 found[other] = reason
                 queue.append(other)
-    # A namespace with a fence prefix may have no shard yet. It is later placed with its ties.
+    # Leave out tied namespaces that this shard does not have. One that was granted a fence prefix
+    # may have no shard yet; it will later be assigned to the shard of those it is tied to.
     return {name: why for name, why in found.items() if not why or state.sharding.holds(name)}
 
 
@@ -79,9 +80,9 @@ def _ties(state: State) -> Iterator[Tie]:
 def shard_for(
     state: State, namespace: str, upstream: Iterable[str] = (), queues: Iterable[str] = ()
 ) -> int | None:
-    """At home, the shard that the first jobs of a new namespace are tied to; None if any will do.
+    """The shard that a new namespace must join because of its first jobs; None if any will do.
 
-    `PlaceNamespace` itself takes fence prefixes into account.
+    Call this only on the home shard. It ignores fence prefixes, which `PlaceNamespace` checks.
 
     Args:
         upstream: the namespaces of the jobs that the new jobs run after or need.
@@ -116,9 +117,10 @@ def _other_shard(state: State, name: str, job: str) -> Rejected:
 
 
 def is_settled_by_writing(state: State, name: str, rejected: Rejected) -> bool:
-    """Whether a dry run should ignore a refusal.
+    """Whether a dry run should ignore a refusal, because a real write would not get it.
 
-    A real write first claims an unused queue, and places a new namespace with its ties.
+    Before a real write, an unused limited queue is assigned to the writer's shard, and a new
+    namespace is assigned to the shard that it is tied to. A dry run does neither.
     """
     if rejected.reason is Reason.NAMESPACE_MOVING:
         return "queue" in rejected.detail

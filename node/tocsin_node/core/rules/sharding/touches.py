@@ -1,6 +1,7 @@
-"""Declares which namespaces each command reads or changes, for the check of ownership.
+"""Declares which namespaces each command reads or changes, for the checks in ownership.py.
 
-Every command needs a row, except a `ShardCommand`, whose rule checks epochs and phases itself.
+Every command needs an entry in `NAMES`, except a `ShardCommand`, whose own rule checks whether this
+shard may apply it.
 """
 
 from __future__ import annotations
@@ -13,21 +14,23 @@ from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.model import ScopeKind, WideKind, namespace_of
 from tocsin_node.core.store.state import State
 
-# Returns names that begin with a namespace: those of jobs, runs, calendars or namespaces.
+# A function that returns the names of the jobs, runs, calendars or namespaces that a command
+# touches. Each name begins with its namespace.
 _Names = Callable[[State, Any], Sequence[str]]
 
 
 def namespaces(state: State, command: c.Command | Group) -> Collection[str]:
-    """The namespaces that a command touches, in an order that follows from the command."""
+    """The namespaces that a command touches, in the same order on every replica."""
     found = names(state, command)
     may_be_one = len(found) > 1 and namespace_of(found[0]) == namespace_of(found[-1])
     if may_be_one and namespace_of(min(found)) == namespace_of(max(found)):
-        found = found[:1]  # every name between these two has the same namespace
+        # The lowest and the highest name are in one namespace, so all the names are.
+        found = found[:1]
     return dict.fromkeys([name.partition("/")[0] for name in found])
 
 
 def names(state: State, command: c.Command | Group) -> Sequence[str]:
-    """What a command touches. A group has one name for each of its items."""
+    """The names that a command touches. For a `Group` of commands, there is one name per item."""
     return () if isinstance(command, c.ShardCommand) else NAMES[type(command)](state, command)
 
 
