@@ -325,10 +325,11 @@ async def test_the_sync_client_works_from_many_threads_and_closes_cleanly(kit: A
         client.close()
         client.close()
 
+    earlier = set(threading.enumerate())  # other tests share this process
     await asyncio.to_thread(work)
     gc.collect()
     assert sorted(names) == ["a/b"] * 5 + ["default/report"] * 5
-    assert not [t for t in threading.enumerate() if t.name == "tocsin-client"]
+    assert not [t for t in set(threading.enumerate()) - earlier if t.name == "tocsin-client"]
 
 
 async def test_a_client_that_nobody_closes_lets_the_interpreter_leave_quietly(

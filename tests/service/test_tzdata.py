@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -79,6 +80,15 @@ async def restart(cluster: ServerCluster, node_id: str, zones: ZoneDatabase) -> 
     await cluster.stop_node(node_id)
     await start(cluster, node_id, zones)
     await cluster.leader()
+
+
+async def make_leader(cluster: ServerCluster, node_id: str) -> None:
+    """Undoes an election, which restarting a follower can cause on a busy machine."""
+    request = cluster_pb2.TransferLeadershipRequest(target_id=node_id)
+    async with asyncio.timeout(DEADLINE_S):
+        while (leader := await cluster.leader()) != node_id:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                await cluster.stubs[leader].cluster.TransferLeadership(request)
 
 
 def daily(now: datetime, zone: str, offset_h: float, **ahead: float) -> dict[str, Any]:
@@ -160,6 +170,7 @@ async def test_an_update_moves_nothing_before_it_is_applied_and_then_by_local_ti
         last = await cluster.leader()
         for node_id in await cluster.followers():
             await restart(cluster, node_id, new)
+        await make_leader(cluster, last)
         stubs = cluster.stubs[last]
         async with asyncio.timeout(DEADLINE_S):
             told = await status(stubs)
