@@ -204,6 +204,7 @@ async def test_a_watch_is_filtered(one: Stubs) -> None:
     await frames.aclose()  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recent_max", [3, 100_000], ids=["gone through", "remembered"])
 async def test_every_frame_of_a_long_watch_can_be_resumed_from(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recent_max: int

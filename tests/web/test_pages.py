@@ -83,6 +83,7 @@ async def test_a_team_sees_nothing_of_another(web):
     assert "editor:blue" in review
 
 
+@pytest.mark.slow
 async def test_roles_decide_what_is_shown_and_offered(web):
     operator = {"confidential", "TriggerJob", "RetryRuns", "/backfill", "data-bulk", "/v1/logs"}
     editor = operator | {"/edit", "/jobs/new"}
@@ -165,6 +166,7 @@ async def test_markup_and_escapes_stay_text(web):
         assert "\x1b" not in text
 
 
+@pytest.mark.slow
 async def test_bad_parameters_are_no_server_errors(web):
     keys = "q", "show", "page", "namespace", "job", "at", "before", "attempt", "from", "to"
     values = "%00%22=", "9" * 30, "0001-01-01T00:00", "9999-12-31T23:59:59Z"
