@@ -87,8 +87,14 @@ class Parameters:
                 forms[name] = _values.form_for(value, annotation, name, self.function.__name__)
         return forms
 
-    def decode(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
-        """Converts JSON values to the annotated types. Raises ValueError for one that differs."""
+    def decode(
+        self, arguments: Mapping[str, Any], passed: Mapping[str, Any] | None = None
+    ) -> dict[str, Any]:
+        """Converts JSON values to the annotated types. Raises ValueError for one that differs.
+
+        Args:
+            passed: The caller's own values, whose types the error names.
+        """
         decoded = dict(arguments)
         for name, value in arguments.items():
             parameter = self.signature.parameters.get(name)
@@ -98,7 +104,9 @@ class Parameters:
             try:
                 decoded[name] = _values.decode(value, annotation)
             except ValueError as error:
-                raise ValueError(f"argument {name!r}: {error}") from None
+                types = ", ".join(sorted(_values.converted_types((passed or {}).get(name))))
+                note = f" (passed: {types})" if types else ""
+                raise ValueError(f"argument {name!r}{note}: {error}") from None
         return decoded
 
     def named(self, values: Sequence[Any], keywords: Mapping[str, Any]) -> dict[str, Any]:
@@ -126,19 +134,33 @@ class Parameters:
             keys["type"] = _PARAM_TYPES[annotation]
         return keys
 
-    def check(self, payload: bytes, params: Mapping[str, Any], *, complete: bool) -> None:
+    def check(
+        self,
+        payload: bytes,
+        params: Mapping[str, Any],
+        *,
+        complete: bool,
+        passed: Mapping[str, Any] | None = None,
+    ) -> None:
         """Raises TypeError or ValueError if a worker could not call the function with a payload.
 
         Args:
             params: The job's parameters, each with its value, or None if that is not known yet.
             complete: Whether a missing argument is an error.
+            passed: See `decode`.
         """
         arguments = json.loads(payload or b"{}") | dict(params)
         self.signature.bind_partial(**arguments)  # reports a misspelt name before a missing one
         if complete:
-            self.signature.bind(**arguments)
+            try:
+                self.signature.bind(**arguments)
+            except TypeError as error:
+                if not hasattr(self.function, "__wrapped__"):
+                    raise
+                raise TypeError(f"{error}; if a decorator supplies it, give it a default") from None
         self.decode(
-            {key: each for key, each in arguments.items() if params.get(key, ...) is not None}
+            {key: each for key, each in arguments.items() if params.get(key, ...) is not None},
+            passed,
         )
         for name, value, form in self._unchecked:
             annotation = self._annotation(name, value)
@@ -147,6 +169,12 @@ class Parameters:
             except ValueError as error:
                 raise ValueError(f"{error}; define its types above the function") from None
         self._unchecked.clear()
+
+    def check_keys(self, payload: bytes) -> None:
+        """Raises ValueError if the function would not receive a nested field of a payload."""
+        forms = json.loads(payload or b"{}")
+        for name, got in self.decode(forms).items():
+            _values.check_keys(forms[name], got, name)
 
     def _annotation(self, name: str, value: object) -> Any:
         """The type that an argument is converted to. Raises ValueError."""

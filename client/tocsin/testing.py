@@ -26,7 +26,7 @@ from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
 from tocsin.types import Event, Part, Run
-from tocsin.worker import Worker
+from tocsin.worker import Worker, _returned
 from tocsin.worker._attempt import Environment, call_arguments, encoded_result
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._decorators import job_below
@@ -199,15 +199,18 @@ def run_handler(
         shown = value if raw and isinstance(value, bytes) else json.loads(result or b"null")
         return HandlerRun(result=shown, context=context, progress=progress, checkpoints=checkpoints)
 
+    async def awaited(start: Callable[[], Any]) -> HandlerRun[Any]:
+        with context.entered():
+            return ended(await _returned.awaited(start()))
+
     if inspect.iscoroutinefunction(function):
-
-        async def awaited() -> HandlerRun[Any]:
-            with context.entered():
-                return ended(await call())
-
-        return awaited()
+        return awaited(call)
     with context.entered():
-        return ended(call())
+        if not inspect.iscoroutine(value := call()):
+            return ended(value)
+    if asyncio._get_running_loop() is None:
+        return asyncio.run(awaited(lambda: value))
+    return awaited(lambda: value)
 
 
 class _Recording(Control):

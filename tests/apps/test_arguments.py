@@ -5,16 +5,18 @@ import json
 import sys
 import uuid
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Annotated, Any, Literal, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import pytest
+from django.utils.datastructures import MultiValueDict
 from pydantic import (
     AfterValidator,
     AliasChoices,
     AliasPath,
+    Base64Bytes,
     BaseModel,
     ConfigDict,
     Field,
@@ -24,6 +26,7 @@ from pydantic import (
     SecretBytes,
     SecretStr,
     computed_field,
+    model_validator,
 )
 from typing_extensions import TypeAliasType
 
@@ -345,3 +348,80 @@ def test_an_option_that_is_passed_as_an_argument_points_to_using():
     def wait(delay: str): ...
 
     assert wait.payload(delay="1m") == b'{"delay": "1m"}'
+
+
+@dataclass(frozen=True)
+class Line:
+    sku: str
+    qty: int = 1
+
+
+class Photo(BaseModel):
+    raw_data: bytes = Field(b"", alias="data")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (Line, {"sku": "a", "quantity": 5}, r"item\['quantity'\] would be dropped"),
+        (list[Line], [{"sku": "a", "qtty": 5}], r"item\[0\]\['qtty'\]"),
+        (set[Line], [{"sku": "a", "qtty": 5}], "'qtty'"),
+        (Patch | None, {"mail": "a"}, "'mail'"),
+        (Photo, {"raw_data": "a"}, "'raw_data'"),
+        (RootModel[list[Patch]], [{"mail": "a"}], "'mail'"),
+        (Photo, {"data": b"abc"}, "another value"),
+        (bytes, "test", "sent as str"),
+        (list[bytes], ["test"], "sent as str"),
+        (str, b"abc", "sent as bytes"),
+        (dict[str, str | None], {"a": b"abc"}, "sent as bytes"),
+    ],
+)
+def test_keys_and_bytes_that_would_not_arrive_are_refused(kind, value, message):
+    with pytest.raises(ValueError, match=message):
+        declare(kind)[0].payload(value)
+
+
+def test_keys_that_a_model_reads_or_chooses_to_ignore_are_accepted(caplog):
+    class Migrating(BaseModel):
+        quantity: int = 1
+
+        @model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"quantity": data["qty"]}
+
+    class Hook(BaseModel):
+        model_config = ConfigDict(extra="ignore")
+        id: int
+
+    assert deliver(Aliased, {"written": 7, "in": 8, "b": 9, "outer": [0, {"inner": 6}]}) == ALIASED
+    assert deliver(Migrating, {"qty": 5}).quantity == 5
+    assert deliver(Doubled, {"count": 1}).count == 2
+    assert deliver(Base64Bytes, "YWJj") == b"abc"
+    assert caplog.messages == []
+    assert deliver(Hook, {"id": 1, "more": 2}) == Hook(id=1)
+    assert deliver(dict, {"raw": b"abc"}) == {"raw": "YWJj"}
+    assert len(caplog.messages) == 2
+
+
+def test_repeated_keys_and_the_zone_of_a_time_cause_warnings(caplog):
+    query = MultiValueDict({"a": ["1", "2"]})
+    assert deliver(dict[str, list[str]], query) == {"a": ["1", "2"]}
+    assert deliver(dict, query) == {"a": "2"}
+    assert deliver(time, time(9, tzinfo=ZoneInfo("Europe/Berlin"))) == time(9)
+    repeated, zone = caplog.messages
+    assert "one value of each repeated key" in repeated
+    assert "without its time zone" in zone
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "name"),
+    [
+        (float, Decimal(1), "Decimal"),
+        (list[float], [Decimal(1)], "Decimal"),
+        (date, datetime.fromisoformat("2027-01-02T09:00"), "datetime"),
+    ],
+)
+def test_an_error_names_the_type_that_was_passed(kind, value, name):
+    with pytest.raises(ValueError, match=f"passed: {name}"):
+        declare(kind)[0].payload(value)

@@ -1,10 +1,13 @@
 """A deploy, checked against the runs that wait and against what people did."""
 
 import json
+from dataclasses import make_dataclass
 from datetime import date
 
 import pytest
+from pydantic import create_model
 
+from tests.apps.test_arguments import declare
 from tests.apps.test_job_sync import HOURLY, app, client, cluster, names, tocsin  # noqa: F401
 from tocsin import Job, RunState, Worker
 from tocsin._specs import job_waiting
@@ -214,3 +217,32 @@ def test_editing_a_job_that_code_owns_warns(client, tmp_path, edit, effect):
     client.delete_job("a")
     app(a={}).sync(client)
     assert f"the application shop; its next deploy {effect}" in tocsin(client, edit).stderr
+
+
+def line_dataclass(field, note):
+    return make_dataclass("Line", [("note", note), (field, int, 1)])
+
+
+def line_model(field, note):
+    return create_model("Line", note=(note, ...), **{field: (int, 1)})
+
+
+@pytest.mark.parametrize("note", [str, date | str], ids=["usual", "tagged"])
+@pytest.mark.parametrize("line", [line_dataclass, line_model])
+def test_a_sync_names_the_runs_whose_fields_would_be_dropped(client, line, note):
+    old, new, before = Worker(app="shop"), Worker(app="shop"), line("qty", note)
+    job, _ = declare(list[before], old)
+    old.sync(client)
+    job.using(client, delay="1h", request_id="a").trigger([before(note="2027-01-02", qty=5)])
+    assert old.sync(client).warnings == ()
+    declare(list[line("quantity", note)], new)
+    (warning,) = new.sync(client).warnings
+    assert "1 waiting run (manual-a)" in warning
+    assert "'qty'" in warning
+
+
+def test_deleting_a_job_that_code_owns_warns(client):
+    client.create_job(Job(name="a", handler="h"))
+    assert tocsin(client, "job delete a").stderr == "deleted a\n"
+    app(a={}).sync(client)
+    assert "shop; its next deploy brings it back" in tocsin(client, "job delete a").stderr

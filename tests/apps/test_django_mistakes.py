@@ -189,3 +189,51 @@ def test_a_cron_schedule_that_ignores_djangos_zone_is_reported(run, tmp_path, se
         asyncio.run(main())
     """)
     assert printed.strip() == expected
+
+
+def test_trigger_on_commit_refuses_what_no_cluster_accepts(run):
+    run("""
+        django.setup()
+        from datetime import UTC, datetime, timedelta
+        from django.db import transaction
+        from shop.jobs import confirm
+        from tocsin.django import trigger_on_commit
+
+        with transaction.atomic():
+            for options, text, message in [
+                ({"request_id": "order:7"}, "a", "request_id"),
+                ({"delay": "367d"}, "a", "366 days"),
+                ({"delay": -1}, "a", "366 days"),
+                ({"at": datetime.now(UTC) + timedelta(days=400)}, "a", "366 days"),
+                ({}, "a" * 600_000, "bytes"),
+            ]:
+                with pytest.raises(ValueError, match=message):
+                    trigger_on_commit(confirm.using(**options), text)
+            trigger_on_commit(confirm.using(request_id="a" * 64, delay="366d"), "a" * 500_000)
+            transaction.set_rollback(True)
+    """)
+
+
+def test_a_trigger_that_fails_after_the_commit_loses_no_other(run):
+    printed = run("""
+        django.setup()
+        from django.db import transaction
+        from shop.jobs import confirm
+        from tocsin.django import trigger_on_commit
+
+        def trigger(text):
+            print(text)
+            if text.startswith("bad"):
+                raise LookupError(text)
+
+        confirm.trigger = trigger
+        for texts in (["bad1", "a", "bad2", "b"], ["bad1"]):
+            with pytest.raises(LookupError, match="bad1"), transaction.atomic():
+                for text in texts:
+                    trigger_on_commit(confirm, text)
+                with transaction.atomic():
+                    trigger_on_commit(confirm, "undone")
+                    transaction.set_rollback(True)
+        trigger_on_commit(confirm, "c")
+    """)
+    assert printed.split() == ["bad1", "a", "bad2", "b", "bad1", "c"]

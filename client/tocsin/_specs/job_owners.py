@@ -34,3 +34,14 @@ def edit_warnings(old: Job, new: Job) -> list[str]:
     if new.labels.get(APP_LABEL) != app:
         effect = f"fails if it still declares the job, because this edit changes {APP_LABEL}"
     return [f"{old.name} is defined in the application {app}; its next deploy {effect}"]
+
+
+def delete_warnings(job: Job) -> list[str]:
+    """What the next deploy does to a deleted job, if an application still declared it."""
+    app = job.labels.get(APP_LABEL)
+    if not app or job.pause_note.startswith(PAUSE_NOTE):
+        return []
+    return [
+        f"{job.name} belongs to the application {app}; its next deploy brings it back "
+        "unless you remove it from the code"
+    ]

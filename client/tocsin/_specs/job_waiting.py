@@ -72,7 +72,7 @@ class WaitingRuns:
         function = self._functions[run.handler]
         if not (problem := _misfit(function, run.payload, run.params)):
             return ""
-        advice = "change the function so that it accepts them, for example with a default"
+        advice = "change the function so that it accepts them, with a default or the old field"
         job = self._declared.get(run.job)
         if job is not None and _fits_with_args(function, run, job):
             advice += (
@@ -85,6 +85,7 @@ class WaitingRuns:
 def _misfit(function: Parameters, payload: bytes, params: Mapping[str, object]) -> str:
     try:
         function.check(payload, dict.fromkeys(params), complete=True)
+        function.check_keys(payload)
     except (TypeError, ValueError) as error:
         return str(error)
     return ""

@@ -60,3 +60,13 @@ def pydantic_adapter(annotation: Any) -> Any:
 @functools.lru_cache(maxsize=1_024)
 def _adapter(annotation: Any, text: str) -> Any:
     return sys.modules["pydantic"].TypeAdapter(annotation)
+
+
+def has_only_json_scalars(annotation: Any) -> bool:
+    """Whether it is built only from text, numbers and None, such as `list[str] | None`."""
+    parts = typing.get_args(annotation)
+    if typing.get_origin(annotation) is typing.Annotated:
+        parts = parts[:1]
+    if parts:
+        return all(map(has_only_json_scalars, parts))
+    return annotation in (str, int, float, bool, type(None), ...)

@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from tocsin._values import _json, _tagged
-from tocsin._values._annotations import needs_pydantic, pydantic_adapter
-from tocsin._values._compare import Difference, Severity, differences, field_names
+from tocsin._values._annotations import has_only_json_scalars, needs_pydantic, pydantic_adapter
+from tocsin._values._compare import Cause, Difference, Severity, differences, field_names
 from tocsin._values._models import DUMP_OPTIONS, SECRET_ADVICE, as_input, is_model, is_secret
 
 log = logging.getLogger("tocsin")
@@ -73,13 +73,13 @@ def form_for(value: Any, annotation: Any, name: str, function: str) -> Any:
             got = _received(data, annotation, name)
         except _UNWRITABLE:
             continue
-        changes = _changes(value, got, name)
+        changes = _changes(value, got, name, annotation)
         found.append((changes, json.loads(data)[name]))
         if not changes:
             break
     if not found:
         return json.loads(_encode_without_secrets({name: value}))[name]
-    changes, form = min(found, key=lambda each: [change.severity for change in each[0]])
+    changes, form = min(found, key=lambda each: _rank(each[0]))
     if changes and _MASKED in _json.encode(form):
         _refuse_secrets(value, name)
     _report(changes, function)
@@ -89,13 +89,30 @@ def form_for(value: Any, annotation: Any, name: str, function: str) -> Any:
 def check_arrival(value: Any, form: Any, annotation: Any, name: str, function: str) -> None:
     """Raises ValueError unless a form that was chosen without the annotation restores the value."""
     got = _received(_json.encode({name: form}), annotation, name)
-    _report(_changes(value, got, name), function)
+    _report(_changes(value, got, name, annotation), function)
+
+
+def check_keys(form: Any, got: Any, name: str) -> None:
+    """Raises ValueError if decoding a stored JSON value dropped one of its keys."""
+    if not _tagged.is_tagged(form):  # reading that form rejects unknown fields
+        for change in differences(form, got, name):
+            if change.cause is Cause.UNKNOWN_KEY:
+                raise ValueError(f"argument {change.text}")
+
+
+def converted_types(value: Any) -> set[str]:
+    """The names of the types in a value that are sent as another type, such as `Decimal`."""
+    if isinstance(value, Mapping):
+        value = list(value.values())
+    if isinstance(value, list | tuple | deque | set | frozenset):
+        return {name for item in value for name in converted_types(item)}
+    return set() if isinstance(value, str | int | float | None) else {type(value).__name__}
 
 
 def _warn_if_changed(model: Any) -> None:
     kind = type(model)
     try:
-        changes = _changes(model, _json.decode(_json.plain(model), kind), kind.__name__)
+        changes = _changes(model, _json.decode(_json.plain(model), kind), kind.__name__, kind)
         problem = changes[0].text if changes and changes[0].severity is Severity.LOST else ""
     except ValueError:
         problem = f"{kind.__name__} would not validate"
@@ -130,9 +147,22 @@ def _received(payload: bytes, annotation: Any, name: str) -> Any:
     return form if annotation is Any else decode(form, annotation)
 
 
-def _changes(value: Any, got: Any, name: str) -> list[Difference]:
+def _rank(changes: list[Difference]) -> list[Severity]:
+    """A repeated key does not count, so that it never changes the shape of the other values."""
+    return [each.severity for each in changes if each.cause is not Cause.REPEATED_KEY]
+
+
+def _changes(value: Any, got: Any, name: str, annotation: Any) -> list[Difference]:
     """What the function would find changed, most severe first."""
-    return sorted(differences(value, got, name), key=lambda each: -each.severity)
+    changes = []
+    for change in differences(value, got, name):
+        if change.cause is Cause.BYTES_AS_TEXT and has_only_json_scalars(annotation):
+            changes.append(change._replace(severity=Severity.LOST))
+        elif change.cause is Cause.TEXT_AS_BYTES and needs_pydantic(annotation):
+            changes.append(change._replace(severity=Severity.CONVERTED))  # such as `Base64Bytes`
+        else:
+            changes.append(change)
+    return sorted(changes, key=lambda each: -each.severity)
 
 
 def _report(changes: list[Difference], function: str) -> None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from tocsin._values._models import (
     SECRET_ADVICE,
     are_equal,
+    fields_by_key,
     is_left_to_default,
     is_model,
     is_secret,
@@ -21,6 +22,8 @@ from tocsin._values._models import (
 _JSON_TYPES = (str, int, float, bool, list, dict, type(None))
 _SEQUENCES = (list, tuple, deque)
 _SETS = (set, frozenset)
+_KEYS_SHOWN = 5
+_BYTES = (bytes, bytearray)
 _MISSING = object()
 
 
@@ -30,11 +33,23 @@ class Severity(enum.IntEnum):
     LOST = 2
 
 
+class Cause(enum.Enum):
+    """The changes that some callers treat specially."""
+
+    OTHER = enum.auto()
+    UNKNOWN_KEY = enum.auto()
+    REPEATED_KEY = enum.auto()
+    TEXT_AS_BYTES = enum.auto()
+    BYTES_AS_TEXT = enum.auto()
+    CONTENT = enum.auto()  # bytes or an object lose content, which no validator explains
+
+
 class Difference(NamedTuple):
     """One change. Its text never quotes a value, which may be confidential."""
 
     severity: Severity
     text: str
+    cause: Cause = Cause.OTHER
 
 
 def differences(sent: Any, got: Any, path: str, *, built: bool = False) -> Iterator[Difference]:
@@ -49,25 +64,85 @@ def differences(sent: Any, got: Any, path: str, *, built: bool = False) -> Itera
             yield Difference(Severity.LOST, f"{path} is a {kind.__name__}: {SECRET_ADVICE}")
         return
     if kind is not type(got):
-        severity = _change_of_type(sent, got)
-        text = f"{path} is sent as {kind.__name__}, but would arrive as {type(got).__name__}"
-        if severity is Severity.LOST and isinstance(sent, type(got)):
-            text += f"; add {kind.__name__} to the annotation"
-        yield Difference(severity, text)
-        if severity is Severity.LOST:
+        if getattr(type(got), "__pydantic_root_model__", False) and kind in _JSON_TYPES:
+            yield from _validated(differences(sent, got.root, path), got)
             return
+        change = _of_type(sent, got, path)
+        yield change
+        if change.severity is Severity.LOST:
+            return
+    yield from _in_value(sent, got, path, built)
+
+
+def _of_type(sent: Any, got: Any, path: str) -> Difference:
+    name = type(sent).__name__
+    text = f"{path} is sent as {name}, but would arrive as {type(got).__name__}"
+    if isinstance(sent, str) and isinstance(got, _BYTES) and sent.encode() != got:
+        return Difference(Severity.LOST, f"{text}, read as Base64; pass bytes", Cause.TEXT_AS_BYTES)
+    if isinstance(sent, _BYTES) and isinstance(got, str):
+        return Difference(Severity.DEGRADED, f"{text}, in Base64", Cause.BYTES_AS_TEXT)
+    severity = _change_of_type(sent, got)
+    if severity is Severity.LOST and isinstance(sent, type(got)):
+        return Difference(severity, f"{text}; add {name} to the annotation", Cause.CONTENT)
+    return Difference(severity, text)
+
+
+def _in_value(sent: Any, got: Any, path: str, built: bool) -> Iterator[Difference]:
+    kind = type(sent)
+    if isinstance(sent, Mapping) and _loses_repeats(sent, got):
+        text = f"{path} would arrive with one value of each repeated key; pass lists"
+        yield Difference(Severity.DEGRADED, text, Cause.REPEATED_KEY)
     if isinstance(sent, Mapping) and isinstance(got, Mapping):
         yield from _in_mapping(sent, got, path, built)
     elif isinstance(sent, _SEQUENCES + _SETS) and isinstance(got, _SEQUENCES + _SETS):
         yield from _in_items(sent, got, path, built)
     elif kind is not type(got):
-        return
+        if isinstance(sent, Mapping) and (names := field_names(got)) is not None:
+            yield from _validated(_in_keys(sent, got, path, names), got)
+    elif isinstance(sent, datetime.time) and sent.tzinfo and not got.tzinfo:
+        yield Difference(Severity.DEGRADED, f"{path} would arrive without its time zone")
     elif (names := field_names(sent)) is not None:
         yield from _in_fields(sent, got, path, names)
     elif not _is_same(sent, got):
         is_validated = kind in _JSON_TYPES and not built
         severity = Severity.CONVERTED if is_validated else Severity.LOST
-        yield Difference(severity, f"{path} would arrive with another value")
+        cause = Cause.CONTENT if isinstance(sent, _BYTES) else Cause.OTHER
+        yield Difference(severity, f"{path} would arrive with another value", cause)
+
+
+def _loses_repeats(sent: Any, got: Any) -> bool:
+    """Whether a mapping such as Django's `QueryDict` arrives with only one value of a key."""
+    return hasattr(sent, "getlist") and any(
+        len(sent.getlist(key)) > 1 and not (isinstance(got, dict) and type(got.get(key)) is list)
+        for key in sent
+    )
+
+
+def _in_keys(
+    sent: Mapping[Any, Any], got: Any, path: str, names: list[str]
+) -> Iterator[Difference]:
+    """Compares a mapping with the object that was built from it."""
+    if (fields := fields_by_key(got, names)) is None:
+        return
+    is_chosen = getattr(type(got), "model_config", {}).get("extra") == "ignore"
+    for key, item in sent.items():
+        place = f"{path}[{key!r}]"
+        if key not in fields:
+            text = f"{place} would be dropped, because {type(got).__name__} does not read that key"
+            severity = Severity.DEGRADED if is_chosen else Severity.LOST
+            yield Difference(severity, text, Cause.UNKNOWN_KEY)
+        elif name := fields[key]:
+            yield from differences(item, getattr(got, name, item), place)
+
+
+def _validated(changes: Iterator[Difference], got: Any) -> Iterator[Difference]:
+    """Accepts the changes that the validators of a newly built object may have made on purpose."""
+    for change in changes:
+        is_declared = change.cause is Cause.TEXT_AS_BYTES and is_model(type(got))
+        if not is_declared and not (
+            change.severity is Severity.LOST and change.cause is Cause.OTHER
+        ):
+            yield change
 
 
 def field_names(value: Any) -> list[str] | None:
@@ -121,7 +196,9 @@ def _in_mapping(
     sent: Mapping[Any, Any], got: Mapping[Any, Any], path: str, built: bool
 ) -> Iterator[Difference]:
     if len(got) < len(sent):
-        yield Difference(Severity.LOST, f"{path} would lose some of its keys")
+        keys = ", ".join([repr(key) for key in sent if key not in got][:_KEYS_SHOWN])
+        text = f"{path} would lose some of its keys ({keys})"
+        yield Difference(Severity.LOST, text, Cause.UNKNOWN_KEY)
         return
     own = {key: key for key in got}
     is_by_key = all(key in own for key in sent)
@@ -132,7 +209,12 @@ def _in_mapping(
 
 def _in_items(sent: Any, got: Any, path: str, built: bool) -> Iterator[Difference]:
     if isinstance(sent, _SETS) != isinstance(got, _SETS):
-        return  # reported as a change of type
+        # Reported as a change of type. A set has no order, so any member stands for the others.
+        if isinstance(got, _SETS) and len(set(map(type, got))) == 1:
+            for index, item in enumerate(sent):
+                found = differences(item, next(iter(got)), f"{path}[{index}]")
+                yield from (each for each in found if each.cause is Cause.UNKNOWN_KEY)
+        return
     if len(sent) != len(got):
         severity = Severity.LOST if built or isinstance(sent, _SETS) else Severity.CONVERTED
         yield Difference(severity, f"{path} would arrive with another length")

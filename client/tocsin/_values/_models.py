@@ -88,3 +88,34 @@ def put_field(target: dict[str, Any], kind: Any, name: str, item: Any) -> None:
         elif (place[key] if isinstance(place, list) else place.get(key)) is None:
             place[key] = [] if isinstance(following, int) else {}
         place = place[key]
+
+
+def fields_by_key(value: Any, names: list[str]) -> dict[Any, str | None] | None:
+    """The keys that an object accepted when it was built from a mapping, each with its field.
+
+    A key has no field if its item is not stored as it is. Returns None if the class has a
+    validator that may read any key.
+    """
+    kind = type(value)
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    if decorators and (
+        any(each.info.mode != "after" for each in decorators.model_validators.values())
+        or any(each.info.mode == "before" for each in decorators.root_validators.values())
+    ):
+        return None
+    keys: dict[Any, str | None] = dict.fromkeys(getattr(kind, "__dataclass_fields__", ()))
+    keys.update(zip(getattr(kind, "__struct_encode_fields__", names), names, strict=True))
+    if tag := getattr(getattr(kind, "__struct_config__", None), "tag_field", None):
+        keys[tag] = None
+    if is_model(kind):
+        keys = {name: name for name in names if name in value.model_fields_set}
+        keys.update(dict.fromkeys(value.model_extra or ()))
+        for name, computed in kind.model_computed_fields.items():
+            keys[name] = keys[computed.alias or name] = None
+    elif getattr(kind, "__pydantic_config__", {}).get("extra") == "allow":
+        return None
+    for name, field in getattr(kind, "__pydantic_fields__", {}).items():
+        for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):
+            path = getattr(alias, "path", [alias])
+            keys[path[0]] = name if len(path) == 1 else None
+    return keys

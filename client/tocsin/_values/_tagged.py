@@ -18,7 +18,7 @@ from typing import Any
 from tocsin._values import _json
 from tocsin._values._annotations import is_union, needs_pydantic, pydantic_adapter, without_aliases
 from tocsin._values._compare import differences
-from tocsin._values._models import is_left_to_default, is_model, put_field
+from tocsin._values._models import fields_by_key, is_left_to_default, is_model, put_field
 
 TAG = "tocsin.tagged.v1"
 
@@ -115,7 +115,11 @@ def _read(form: Any, annotation: Any) -> Any:
         put_field(values, annotation, name, _read(item, fields.get(name, Any)))
     if is_model(annotation):
         is_root = annotation.__pydantic_root_model__
-        return annotation.model_validate(values["root"] if is_root else values)
+        model = annotation.model_validate(values["root"] if is_root else values)
+        known = fields_by_key(model, list(fields))
+        if known is not None and (lost := form.keys() - fields.keys() - known.keys()):
+            raise ValueError(f"{annotation.__name__} has no field {min(lost)!r}")
+        return model
     if missing := set(getattr(annotation, "__required_keys__", ())) - values.keys():
         raise ValueError(f"missing {', '.join(sorted(missing))}")
     return annotation(**values)

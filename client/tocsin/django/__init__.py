@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any
 
-from django.db import transaction
+from tocsin.django._commit import on_commit
 
 if TYPE_CHECKING:
     from tocsin.worker import JobFunction, Worker
@@ -21,11 +21,13 @@ __all__ = ["trigger_on_commit"]  # not `worker`, which tools would build by list
 def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> None:
     """Triggers a job after the default database's transaction commits, or now if there is none.
 
-    It takes the arguments of the job's `trigger`. After a rollback, nothing is triggered.
+    It takes the arguments of the job's `trigger`. After a rollback, nothing is triggered. If a
+    trigger fails after the commit, the transaction's other triggers are sent before it raises.
 
     Raises:
-        TypeError, ValueError: The arguments do not match the function. They are checked
-            immediately, so that the error can still roll the transaction back.
+        TypeError, ValueError: The arguments do not match the function, or the request ID, delay or
+            size is one that no cluster accepts. These are checked immediately, so that the error
+            can still roll the transaction back.
     """
     if not hasattr(job, "payload"):
         raise TypeError(f"{job!r} is not a function that was declared with @worker.job")
@@ -33,7 +35,7 @@ def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) 
 
     check_trigger(job, args, kwargs)
     args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit
-    transaction.on_commit(lambda: job.trigger(*args, **kwargs))
+    on_commit(lambda: job.trigger(*args, **kwargs))
 
 
 def __getattr__(name: str) -> Worker:

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from types import CoroutineType
 from typing import Any
 
 from tocsin import _convert, _values
@@ -26,7 +27,7 @@ from tocsin.context import Context, Control, enter, lazy_context
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
-from tocsin.worker import _logging, _output, _printing, _process
+from tocsin.worker import _logging, _output, _printing, _process, _returned
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import LoopQueue
 from tocsin.worker._hooks import Hooks
@@ -169,6 +170,7 @@ class WorkerServices:
     Attributes:
         save: passes a checkpoint to the session. The future is done when the leader has stored it.
         ends: carries the reports of ended attempts to the session's loop.
+        loop: runs the async handlers.
         ended: reports of async attempts that have not been added to `ends` yet.
     """
 
@@ -180,6 +182,7 @@ class WorkerServices:
     hooks: Hooks | None = None
     secrets: Secrets = field(default_factory=Secrets)
     capture_logging: bool = False
+    loop: asyncio.AbstractEventLoop | None = None
     ended: list[Ended] = field(default_factory=list)
     traced: bool = field(default_factory=spans.enabled)
 
@@ -342,6 +345,8 @@ class Attempt(Control):
         finally:
             if interrupt is not None:
                 interrupt.close()
+        if type(value) is CoroutineType:
+            value = _returned.result_of(value, context, self._services.loop)
         return encoded_result(value, raw=handler.raw)
 
     def _between_hooks(self, hooks: Hooks, handler: Handler) -> tuple[bytes, bool]:
@@ -401,6 +406,8 @@ class Attempt(Control):
 
         async def call() -> Any:
             value = await self._call(handler, context)()
+            if type(value) is CoroutineType:
+                value = await _returned.awaited(value)
             if self._services.hooks is not None:
                 encoded_result(value, raw=handler.raw)  # raises here, so hooks see a bad result
             return value
@@ -561,7 +568,9 @@ class _ProcessCall:
 
     def __call__(self, context: Context) -> bytes:
         call = call_arguments(self.name, self.function, context, self.payload, raw=self.raw)
-        return encoded_result(call(), raw=self.raw)
+        if type(value := call()) is CoroutineType:
+            value = _returned.result_of(value, context)
+        return encoded_result(value, raw=self.raw)
 
 
 def call_arguments(

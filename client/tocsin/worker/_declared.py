@@ -7,8 +7,10 @@ import contextlib
 import functools
 import inspect
 import json
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
@@ -33,6 +35,11 @@ _R_co = TypeVar("_R_co", covariant=True)
 _Function = Callable[..., Any]
 
 _HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds its handler
+
+# The cluster's limits on a trigger.
+_REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_AHEAD_MAX = timedelta(days=366)
+_PAYLOAD_BYTES_MAX = 512 * 1024  # the highest value of the setting `limits.payload`
 
 
 class JobFunction(Protocol[_P, _R_co]):
@@ -139,14 +146,14 @@ class Triggering:
             params = {
                 each.name: given.pop(each.name) for each in self.job_params if each.name in given
             }
-            given = self.parameters.forms(given)
+            passed, given = given, self.parameters.forms(given)
             defaults = json.loads(self.job_payload or b"{}")
             payload = CallPayload(_values.encode(defaults | given))
             payload.default_args = tuple(name for name in defaults if name not in given)
             values = param_values(self.job_params, {**self.options.get("params", {}), **params})
             if not needs_params:
                 values = {each.name: None for each in self.job_params}
-            self.parameters.check(payload, values, complete=True)
+            self.parameters.check(payload, values, complete=True, passed=passed)
         except (TypeError, ValueError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"{self.name}: {error}") from None
@@ -262,10 +269,29 @@ def job_arguments(function: _Function, given: Mapping[str, Any]) -> dict[str, An
 
 
 def check_trigger(function: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    """Raises what a declared function's `trigger` would raise before it sends anything."""
+    """Raises what a declared function's `trigger` would raise, as far as the client can know."""
     own = getattr(function, "_tocsin_triggering", None)
     if isinstance(own, Triggering):
-        own._request(args, kwargs)
+        request = own._request(args, kwargs)
+        if problem := _beyond_limits(request):
+            raise ValueError(f"{own.name}: {problem}")
+
+
+def _beyond_limits(request: Mapping[str, Any]) -> str:
+    """Why every cluster would refuse a trigger, whatever its configuration."""
+    if not _REQUEST_ID.fullmatch(request_id_or_new(request.get("request_id"))):
+        return "request_id must have 1 to 64 characters from A-Z a-z 0-9 _ -"
+    at, delay = request.get("at"), request.get("delay")
+    if delay is not None:
+        wait = later_request(job_pb2.TriggerJobRequest(), None, delay).delay.ToTimedelta()
+        if not timedelta(0) <= wait <= _AHEAD_MAX:
+            return f"delay must be from 0 to {_AHEAD_MAX.days} days"
+    if at is not None and at - datetime.now(UTC) > _AHEAD_MAX:
+        return f"at is more than {_AHEAD_MAX.days} days ahead"
+    for payload in request["payload"] or b"", _values.encode(request.get("args")):
+        if len(payload) > _PAYLOAD_BYTES_MAX:
+            return f"the arguments take {len(payload)} bytes, more than any cluster allows"
+    return ""
 
 
 def job_params(function: _Function) -> Sequence[Param]:

@@ -170,6 +170,8 @@ def _first_step(call: Call) -> tuple[Coroutine[Any, Any, Any] | None, Any]:
     try:
         return coroutine, coroutine.send(None)
     except StopIteration as end:
+        if type(end.value) is types.CoroutineType:  # returned by a decorator; it runs next
+            return end.value, None
         return None, end.value
 
 
@@ -212,4 +214,6 @@ def _steps(
             else:
                 awaited = run(coroutine.send, value)
         except StopIteration as end:
-            return end.value
+            if type(end.value) is not types.CoroutineType:
+                return end.value
+            coroutine, awaited = end.value, None

@@ -448,6 +448,7 @@ class Worker(Application):
             hooks,
             secrets,
             self.capture_logging,
+            self._loop,
         )
         self._threads = ThreadRunner(ends.send, new_context)
         runner = Runner(self._services.flush, new_context)

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 import click
 
 from tocsin._display import escape
+from tocsin._specs.job_owners import delete_warnings
 from tocsin._specs.job_stranded import moved_line
 from tocsin._specs.payload import check_override
 from tocsin._specs.times import in_zone, shown_instant
@@ -63,8 +64,18 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool,
             left = [each for each in client.dependants_of(name) if each not in gone]
             if left:
                 _refuse_or_warn(client, name, left, yes=yes)
+            warnings = _owner_warnings(client, name)
             client.delete_job(name, cancel_active_runs=cancel_running)
             _output.note(f"deleted {name}")
+            for warning in warnings:
+                _output.note(f"warning: {warning}")
+
+
+def _owner_warnings(client: Client, name: str) -> list[str]:
+    try:
+        return delete_warnings(client.get_job(name))
+    except TocsinError:  # Deleting the job reports the error.
+        return []
 
 
 def _refuse_or_warn(client: Client, name: str, dependants: Sequence[str], *, yes: bool) -> None:

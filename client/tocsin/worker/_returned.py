@@ -1,0 +1,48 @@
+"""Runs the coroutine that a plain handler returns, as a decorator of an `async def` does."""
+
+from __future__ import annotations
+
+import asyncio
+from types import CoroutineType
+from typing import Any
+
+from tocsin.context import Context
+
+
+async def awaited(value: Any) -> Any:
+    while type(value) is CoroutineType:
+        value = await value
+    return value
+
+
+def result_of(
+    coroutine: object, context: Context, loop: asyncio.AbstractEventLoop | None = None
+) -> Any:
+    """Blocks until the coroutine has ended. A request to stop the attempt cancels it.
+
+    Args:
+        loop: The loop of the async handlers, which runs on another thread. Default: a new one.
+    """
+
+    async def run() -> tuple[Any, BaseException | None]:
+        task, own = asyncio.current_task(), asyncio.get_running_loop()
+        assert task is not None, "must run inside an asyncio task"
+
+        def cancel(cause: BaseException) -> None:
+            own.call_soon_threadsafe(task.cancel, str(cause))
+
+        unregister = context.on_stop(cancel)
+        try:
+            return await awaited(coroutine), None
+        except BaseException as error:  # `SystemExit` would otherwise stop the loop
+            return None, error
+        finally:
+            unregister()
+
+    if loop is None:
+        value, error = asyncio.run(run())
+    else:
+        value, error = asyncio.run_coroutine_threadsafe(run(), loop).result()
+    if error is not None:
+        raise error
+    return value
