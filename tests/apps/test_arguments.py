@@ -234,10 +234,14 @@ def test_a_value_that_would_change_is_refused(kind, value, message):
     assert "hunter2" not in str(raised.value)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
 def test_a_recursive_alias_is_treated_as_its_value():
     names = {}
-    exec("type Tree[T] = T | list[Tree[T]] | dict[str, Tree[T]]", names)  # noqa: S102
+    if sys.version_info >= (3, 12):
+        exec("type Tree[T] = T | list[Tree[T]] | dict[str, Tree[T]]", names)  # noqa: S102
+    else:  # The backport has no lazy value, so the test sets it afterwards.
+        item = TypeVar("item")
+        alias = names["Tree"] = TypeAliasType("Tree", None, type_params=(item,))
+        object.__setattr__(alias, "__value__", item | list[alias[item]] | dict[str, alias[item]])
     tree = [DAY, {"a": [DAY]}]
     assert deliver(names["Tree"][date], tree) == tree
     with pytest.raises(ValueError, match="argument 'item'"):
