@@ -628,7 +628,8 @@ class World:
                     # A name that another run could have ends with a hash.
                     pattern = re.escape(made) + "(-[0-9a-f]{12})?"
                     found = made in self.state.runs or any(
-                        re.fullmatch(pattern, each) for each in self.state.changed_runs
+                        re.fullmatch(pattern, each) and (new is None or new.upstream == name)
+                        for each, new in self.state.changed_runs.items()
                     )
                     assert found or len(made) > 100, f"{made} is missing"
         if self.state.changed_jobs:
