@@ -263,7 +263,8 @@ class Application:
         for key in ("timeout", "grace"):
             if own.get(key) is not None:
                 own[key] = job_code.duration(key, own[key])
-        prefix = f"{self.app}." if self.app else ""  # applications may share a queue
+        # The prefix keeps handler names distinct when several applications share a queue.
+        prefix = f"{self.app}." if self.app else ""
         options = {key: value for key, value in options.items() if value is not None}
         name = str(options.setdefault("handler", prefix + function.__name__))
         if "queue" not in options and self.queues and DEFAULT_QUEUE not in self.queues:
@@ -316,7 +317,10 @@ class Application:
             return self._own_client
 
     def _use_client(self, client: Client | None) -> None:
-        """Replaces `_client` for the test kit. With None, the worker's endpoints apply again."""
+        """Sets the client that `trigger` uses, and closes the previous one. For the test kit.
+
+        After a call with None, the next trigger creates a client for the worker's endpoints.
+        """
         with self._client_lock:
             previous, self._own_client = self._own_client, client
         if previous is not None:

@@ -31,7 +31,8 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "span_traceparent": lambda item: "",  # set when the span starts
     "tracestate": lambda item: item.tracestate,
 }
-# Optional per-run columns of a group, by the shared field that each overrides.
+# A group message may carry a list with one value per run, which overrides the shared value of a
+# field. This maps each such field to the name of its list.
 _COLUMNS = {
     "handler": "handlers",
     "queue": "queues",

@@ -41,11 +41,12 @@ from tocsin.worker._text import loggable, text_of, traceback_of
 log = logging.getLogger("tocsin.worker")
 
 RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
-# An attempt's process gets SIGTERM at most this fraction of the lease before the lease expires.
+# If a lease is about to expire, the attempt's process gets SIGTERM ahead of the expiry, by at most
+# this fraction of the lease's duration.
 STOP_LEAD_SHARE = 1 / 6
 TIMEOUT_MAX = 31 * 86_400.0  # seconds; keeps `Context.deadline` a valid datetime
 ERROR_KIND_MAX = 128  # characters
-ERROR_MESSAGE_MAX = 4096  # characters; head and tail are kept
+ERROR_MESSAGE_MAX = 4096  # characters; the middle of a longer message is cut out
 
 # Kinds of error that the library itself reports.
 HANDLER_MISSING = "handler-missing"
@@ -124,7 +125,7 @@ class Handler:
     """A handler function and its options; see `Worker.add_handler`.
 
     Attributes:
-        takes_nothing: the function can be called with only its context.
+        takes_nothing: whether the function can be called with the context as its only argument.
     """
 
     name: str
@@ -275,7 +276,8 @@ class Attempt(Control):
     def field(self, name: str) -> object:
         if name in FIELDS:
             return self._assignment.field(name, self._index)
-        if name == "params":  # not in FIELDS, whose values are shared by a group
+        # Decoded for each run, because the runs of a group share the cached values of FIELDS.
+        if name == "params":
             return json.loads(text) if (text := self._assignment.item.params) else {}
         if name == "idempotency_key":
             return self._assignment.idempotency_key(self.name, self._index)
@@ -297,9 +299,9 @@ class Attempt(Control):
     # Plain handlers: the `BlockingCall` interface
 
     def run_sync(self) -> bool:
-        """Calls the handler on this thread, and returns whether the thread must be retired.
+        """Calls the handler on this thread, and returns whether the thread must then exit.
 
-        The thread runner delivers the report.
+        The report is only queued here. `ThreadRunner` sends it to the session.
         """
         self._lease.begun = now = self._clock()
         handler = self._known_handler()
@@ -409,7 +411,9 @@ class Attempt(Control):
             if type(value) is CoroutineType:
                 value = await _returned.awaited(value)
             if self._services.hooks is not None:
-                encoded_result(value, raw=handler.raw)  # raises here, so hooks see a bad result
+                # Encode the result only to validate it, so that the `after` hooks receive the error
+                # if it is invalid.
+                encoded_result(value, raw=handler.raw)
             return value
 
         with spans.attempt_span(context) if self._services.traced else contextlib.nullcontext():
@@ -487,10 +491,11 @@ class Attempt(Control):
         return item
 
     def from_error(self, error: BaseException) -> Item:
-        """Builds the report for an attempt that raised. A stop request takes precedence.
+        """Builds the report for an attempt that raised an exception.
 
-        Never raises. Without a report, this worker would keep renewing the run's lease until the
-        attempt timeout.
+        If the attempt had been asked to stop, the report gives that cause and not the exception.
+        This method never raises: without a report, the worker would keep renewing the run's lease
+        until the attempt timeout.
         """
         try:
             if self._maskers is not None:
@@ -507,13 +512,15 @@ class Attempt(Control):
         return item
 
     def _log_failure(self, what: str, error: BaseException) -> None:
-        """Logs an exception, and keeps its traceback unless the failure was deliberate."""
+        """Logs an exception. Unless it is an `AttemptFailed`, saves its traceback too."""
         if not isinstance(error, AttemptFailed):
             self.record(replace(self._details or AttemptDetails(), traceback=traceback_of(error)))
         trace = self._details.traceback if self._details else ""
         if not log.isEnabledFor(logging.WARNING):
             return
-        # Error trackers read exc_info; formatters print exc_text, which is escaped, in its place.
+        # Build the record by hand, to set both `exc_info` and `exc_text`. Error trackers such as
+        # Sentry read the exception from `exc_info`. Log formatters print `exc_text` when it is set,
+        # so they print our traceback, which `loggable` has made unable to forge a log line.
         info = (
             None if isinstance(error, AttemptFailed) else (type(error), error, error.__traceback__)
         )

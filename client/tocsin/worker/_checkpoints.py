@@ -14,7 +14,7 @@ from tocsin.worker._lease import Key
 class _Checkpoint:
     data: bytes
     waiting: list[concurrent.futures.Future[None]]
-    seq: int = 0  # the frame that carried it on this stream; 0 if it is unsent
+    seq: int = 0  # number of the frame that sent it on the current stream; 0 if unsent
 
 
 class Checkpoints:

@@ -20,7 +20,9 @@ HOME = 0  # the shard that every cluster has
 FIRST_FRAME_WITHIN = 3.0  # seconds allowed from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 TICK = 0.25  # seconds between checks; the most by which a deadline is noticed late
-URGENT_PAUSE_MAX = 0.2  # longest pause between dials while a new leader could still confirm a lease
+# The longest pause between dials just after a stream has ended. Reconnecting quickly lets a new
+# leader confirm the leases that the worker was just assigned.
+URGENT_PAUSE_MAX = 0.2
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code, and retries all others forever. One
@@ -49,7 +51,9 @@ class Connection:
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
-        self._relayed_to = ""  # the leader, if the latest stream reaches it through another process
+        # The leader's node id if the latest stream is relayed to it by another process, or else
+        # empty.
+        self._relayed_to = ""
         self._is_pinned = shard != HOME
         pool.logs_leader = False  # leader changes are logged here, after the handshake
         self._clock = clock
@@ -69,10 +73,10 @@ class Connection:
             log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
 
     def pin(self, pool: Pool) -> None:
-        """Dials the shard's own addresses from the next stream on. A relayed stream then ends.
+        """Makes later streams use `pool`, which holds the addresses of this shard's own nodes.
 
-        A relayed stream reaches the leader through another process. That may belong to another
-        shard, on which this session must not depend.
+        If the current stream is relayed to the leader by another process, `watch_silence` ends it.
+        That process may belong to another shard, on which this session must not depend.
         """
         self._next_pool, pool.logs_leader = pool, False
 
@@ -144,7 +148,7 @@ class Connection:
             what = f"no leader{of_shard} for {WARN_DISCONNECTED_AFTER:.0f} s"
             log.warning("%s among %s: %s", what, asked, failure.summary())
         again = self._retry.next(failure)
-        self._retry.failures.clear()  # never read, and would grow without bound
+        self._retry.failures.clear()  # Nothing reads this history, and it would grow forever.
         if again is None:
             self._refusals += failure.code in _FATAL
             if self._refusals == REFUSALS_MAX and failure.code in _FATAL:

@@ -139,7 +139,10 @@ class Triggering:
     def _input(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], *, needs_params: bool = True
     ) -> tuple[bytes | None, dict[str, Any]]:
-        """Splits arguments into a payload (None to keep the job's) and the values of `params`."""
+        """Splits a trigger's arguments into a payload and the values of the job's `params`.
+
+        The payload is None if no argument belongs in it. The run then uses the job's own payload.
+        """
         try:
             self._refuse_options(kwargs)
             given = self.parameters.named(args, kwargs)
@@ -160,7 +163,7 @@ class Triggering:
         return payload if given else None, params
 
     def _refuse_options(self, kwargs: Mapping[str, Any]) -> None:
-        """Raises TypeError for an option of the trigger that is passed as an argument."""
+        """Raises TypeError if a trigger option, such as `delay`, is passed as a job argument."""
         for name in sorted(kwargs.keys() & _trigger_options()):
             try:
                 self.parameters.named((), {name: None})
@@ -207,7 +210,8 @@ class Triggering:
             raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
         self.parameters.forms(options.get("args") or {})
         options = {**self.options, **options}
-        # Checked now, because the trigger may come only after a transaction has committed.
+        # Validate the options here, because the caller may defer `trigger` until its database
+        # transaction has committed, when an error would come too late.
         request_id_or_new(options.get("request_id"))
         at, delay = options.get("at"), options.get("delay")
         if at is not None or delay is not None:
@@ -216,7 +220,8 @@ class Triggering:
 
     def _request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         payload, params = self._input(args, kwargs)
-        # Replacing the payload needs a higher role, so it is sent only if it adds something.
+        # Replacing a job's payload needs a higher role than triggering the job, so `payload` is
+        # None unless the caller gave arguments that belong in it.
         request = {**self.options, "payload": payload}
         if request.get("args"):
             request["args"] = self.parameters.forms(request["args"])

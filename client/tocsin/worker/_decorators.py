@@ -16,7 +16,7 @@ from typing import Any
 
 from tocsin.worker._declared import is_declared, undecorated
 
-_WRAPPERS_MAX = 100  # followed through `__wrapped__`, which may form a loop
+_WRAPPERS_MAX = 100  # the most `__wrapped__` links to follow, as they may form a loop
 
 _definitions: weakref.WeakSet[Definition] = weakref.WeakSet()
 
@@ -44,7 +44,8 @@ class Definition:
         if not callable(inner) or any(inner is each for each in _layers(self.returned)):
             return None
         is_plain = type(inner) is FunctionType and not hasattr(inner, "__wrapped__")
-        if is_plain and inner.__code__.co_name == self._name:  # a later function with this name
+        # The name was rebound by a later `def`, not by a decorator.
+        if is_plain and inner.__code__.co_name == self._name:
             return None
         if is_declared(inner) or any(inner is each.returned for each in list(_definitions)):
             # The name is bound to another registered function. Either a decorator further up
@@ -71,7 +72,10 @@ class Definition:
                     if not frame.f_code.co_flags & inspect.CO_OPTIMIZED:
                         self._scope = frame.f_locals  # the names of the enclosing module or class
                     elif not is_direct or frame.f_lineno != code.co_firstlineno:
-                        self._scope = frame  # Only if needed, as this keeps the locals alive.
+                        # Another decorator may be above ours, so keep the enclosing function's
+                        # frame to look the name up later. It is not kept otherwise, because it
+                        # keeps the function's locals alive.
+                        self._scope = frame
                     return
                 if frame.f_code.co_name == "<module>":
                     break
@@ -107,7 +111,8 @@ def _being_decorated(frame: FrameType) -> CodeType | None:
         and each.co_name != "__annotate__"
     )
     code = max(earlier, key=lambda each: each.co_firstlineno, default=None)
-    if code is None or not code.co_flags & inspect.CO_OPTIMIZED:  # a class body
+    # Only a function's code has the CO_OPTIMIZED flag; a class body's does not.
+    if code is None or not code.co_flags & inspect.CO_OPTIMIZED:
         return None
     last = max((number or 0 for _, _, number in code.co_lines()), default=0)
     return code if line <= last else None

@@ -41,7 +41,8 @@ class LoopQueue(Generic[_T]):
         self._items: deque[_T] = deque()
         # Queues an item for the next `send`. Bound directly to the deque for speed.
         self.add: Callable[[_T], None] = self._items.append
-        self._awake = False  # a wake-up is scheduled; an extra one is harmless
+        # Whether a delivery is scheduled. It needs no lock, as scheduling one twice is harmless.
+        self._awake = False
 
     def put(self, item: _T) -> None:
         """Queues an item and delivers everything that is queued."""
@@ -170,7 +171,8 @@ def _first_step(call: Call) -> tuple[Coroutine[Any, Any, Any] | None, Any]:
     try:
         return coroutine, coroutine.send(None)
     except StopIteration as end:
-        if type(end.value) is types.CoroutineType:  # returned by a decorator; it runs next
+        # A decorated handler returned another coroutine, which the caller must run next.
+        if type(end.value) is types.CoroutineType:
             return end.value, None
         return None, end.value
 

@@ -15,7 +15,9 @@ WINDOW_MIN = 16
 LATE = 0.3  # seconds from assignment to handler call, above which the window shrinks
 EARLY = 0.1
 CUT_EVERY = 0.5  # seconds between two halvings, so that one backlog does not cause several
-PORTIONS = 2  # the window is offered in this many parts; one executes while the next is granted
+# When the window is the limit, it is offered to shards in this many parts, so that one part can
+# execute while the next is being assigned.
+PORTIONS = 2
 
 
 class StartWindow:

@@ -13,7 +13,9 @@ from tocsin.worker._lease import Key, Lease, LeaseTable
 from tocsin.worker._reports import put_lease
 
 HEARTBEAT_EVERY = 0.8  # longest interval in seconds; each side sends at least once a second
-NAME_AFTER = 0.25  # seconds before a new lease gets a heartbeat, in case no Confirmed frame comes
+# Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
+# heartbeat, whose acknowledgement also confirms the lease.
+NAME_AFTER = 0.25
 # A lease whose handler has not started, or has ended, is not renewed until this fraction of its
 # duration has passed.
 IDLE_NAMED_AFTER = 1 / 15
@@ -84,6 +86,10 @@ def _awaits_confirmation(lease: Lease) -> bool:
 
 
 def _needs_renewal(lease: Lease, now: float) -> bool:
-    """Whether to renew a lease. A recent one with no running handler usually ends without it."""
+    """Whether a regular heartbeat should renew this lease.
+
+    A recent lease whose handler is not running is skipped, as it usually ends before it needs
+    renewing.
+    """
     is_idle = lease.finished or (lease.confirmed and lease.begun is None)
     return not is_idle or now - lease.received >= lease.duration * IDLE_NAMED_AFTER

@@ -41,7 +41,8 @@ def install() -> None:
 
     @functools.wraps(start)
     def start_for_attempt(thread: threading.Thread) -> None:
-        # A pool's threads, like the worker's own, serve other attempts later.
+        # Do not tie a pool's thread, or one of the worker's own, to the attempt that starts it,
+        # because it will work for other attempts later.
         is_shared = getattr(_local, "submitting", False) or thread.name.startswith("tocsin")
         if not is_shared and (owner := _owner()) is not None:
             _owners[thread] = owner

@@ -19,9 +19,12 @@ from itertools import compress
 
 CONFIRM_WITHIN = 2.0  # seconds that the leader waits for an assignment to be acknowledged
 START_WITHIN = 1.0  # seconds after confirmation within which an attempt must start
-# How old the last proof of leadership may be, as a fraction of the lease; see `confirm`.
+# A Confirmed frame confirms a lease only if a majority recently confirmed its sender as leader.
+# This is the maximum age of that proof, as a fraction of the lease's duration; see `confirm`.
 PROOF_AGE_MAX = 1 / 3
-MARGIN_MAX = 1.0  # the safety margin in seconds; a tenth of the lease if that is less
+# The worker treats a lease as expired this many seconds early, or a tenth of the lease's duration
+# early if that is less.
+MARGIN_MAX = 1.0
 _HEARTBEATS_KEPT = 256  # unacknowledged heartbeats kept; an ack for an older one is ignored
 
 
@@ -44,9 +47,9 @@ class Lease:
     Attributes:
         duration: seconds for which an acknowledged heartbeat renews it.
         received: when the assignment arrived, or once confirmed, when the confirmation arrived.
-        deadline: from then on the lease counts as lost, or is released if it has not started.
+        deadline: when the lease counts as lost. An attempt that has not started is then released.
         timeout: attempt timeout in seconds; counts from `started`.
-        begun: when its handler was called, or would have been; set on the handler's thread.
+        begun: when a runner took the attempt to call its handler; set on the handler's thread.
         finished: the handler has ended, and its report is not acknowledged yet.
         failed: the attempt ended without success.
         dropped: the lease was removed from the table.
@@ -182,7 +185,11 @@ class LeaseTable:
             self._renew(key, sent)
 
     def proven(self, sent: float) -> None:
-        """Records that a majority confirmed the leader after `sent`, the time of a request."""
+        """Records proof that the session's node was still the leader at time `sent`.
+
+        `sent` is when the worker sent a request that the node answered only after a majority had
+        confirmed its leadership.
+        """
         self._proven = max(self._proven, sent)
 
     def confirm(self, leases: Iterable[Lease], now: float) -> bool:
@@ -257,7 +264,8 @@ class LeaseTable:
         if lease is None:
             return
         deadline = _deadline(sent, lease.duration)
-        # The first confirmation replaces the deadline, even with an earlier one.
+        # An unconfirmed lease has only a provisional deadline, so replace that even with an earlier
+        # one. After that, a deadline only moves later.
         if not lease.confirmed or deadline > lease.deadline:
             lease.deadline = deadline
             self._check_by(deadline)

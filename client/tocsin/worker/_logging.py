@@ -32,19 +32,22 @@ CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _FORMATTER = logging.Formatter(LOG_FORMAT)
 _STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
 _OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
-# Detects `disable_existing_loggers`: no configuration names this logger, so nothing else disables
-# it.
+# No logging configuration names this logger, so it is disabled only by the blanket option
+# `disable_existing_loggers`. `_keep_enabled` checks it to tell that option from a deliberate
+# disabling of Tocsin's loggers.
 _canary = logging.getLogger("tocsin.canary")
 _canary.disabled = any(logger.disabled for logger in _OWN_LOGGERS)
 
 
 class _Level(int):
-    """A log level that `is` tells apart from the same number set by the application."""
+    """A log level set by the worker. Comparing with `is` tells it from the application's."""
 
 
-# As the root's level, it enables INFO records for run logs, but not for the application's handlers.
+# When the root logger has this level, INFO records go to run logs, but not to the application's log
+# handlers.
 _RUN_LOGS_ONLY = _Level(logging.INFO)
-# As the root's level, it enables INFO records for the console and for handlers added later.
+# When the root logger has this level, INFO records go to the console, and to any log handlers that
+# the application adds later.
 _BY_DEFAULT = _Level(logging.INFO)
 
 
@@ -80,13 +83,20 @@ def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
 
 
 def forward(to_parent: Callable[[str], object]) -> None:
-    """In an attempt's process, forwards the records that its output does not already contain."""
+    """Sets the function that sends an attempt process's log records to the worker.
+
+    Records that are printed to stdout or stderr are not sent, as the worker captures those streams.
+    """
     _state.to_parent = to_parent
 
 
 @contextlib.contextmanager
 def serving(*, capture: bool) -> Iterator[None]:
-    """Prepares logging for a worker's lifetime. With `capture`, INFO is enabled by default."""
+    """Sets up logging for as long as a worker runs.
+
+    With `capture`, records are copied to run logs. That includes INFO records if the application
+    has not configured the root logger.
+    """
     install()
     root = logging.root
     with _lock:
@@ -120,7 +130,8 @@ def _install() -> None:
         if revealed.masker is not None:
             _mask(record)
         if logger.name.partition(".")[0] != "tocsin":
-            with contextlib.suppress(Exception):  # log handlers report a malformed record
+            # Ignore a malformed record here. The log handlers will report it.
+            with contextlib.suppress(Exception):
                 _capture(logger, record)
         _printing.uncaptured(deliver, logger, record)
 
@@ -185,7 +196,7 @@ def _chain(logger: logging.Logger) -> list[logging.Logger]:
 
 
 def _is_unhandled(logger: logging.Logger) -> bool:
-    """Whether a logger's records reach a root without handlers, passing only null handlers."""
+    """Whether a logger's records propagate to the root without reaching any real handler."""
     if logging.root.handlers:
         return False
     while True:
@@ -201,7 +212,7 @@ def _is_printed(logger: logging.Logger, record: logging.LogRecord) -> bool:
     """Whether the record may go to stdout or stderr. Only file and null handlers are ruled out."""
     handlers = [handler for each in _chain(logger) for handler in each.handlers]
     if not handlers:
-        return record.levelno >= logging.WARNING  # by `logging.lastResort`
+        return record.levelno >= logging.WARNING  # `logging.lastResort` prints these
     return any(
         record.levelno >= handler.level
         and not isinstance(handler, logging.FileHandler | logging.NullHandler)
@@ -210,7 +221,10 @@ def _is_printed(logger: logging.Logger, record: logging.LogRecord) -> bool:
 
 
 def _keep_format(console: logging.Handler) -> None:
-    """Sets our format on the handler that a call such as `logging.info` adds to an empty root."""
+    """Applies the console's format to the root logger's default handler, if it has one.
+
+    A call such as `logging.info` adds that handler when the root logger has none.
+    """
     for handler in logging.root.handlers:
         is_plain = type(handler) is logging.StreamHandler and handler.stream is sys.stderr
         if is_plain and getattr(handler.formatter, "_fmt", None) is logging.BASIC_FORMAT:
@@ -218,14 +232,19 @@ def _keep_format(console: logging.Handler) -> None:
 
 
 def _mask(record: logging.LogRecord) -> None:
-    """Masks revealed secrets in a record, keeping its structure where that is enough."""
+    """Masks the secrets that handlers have read, wherever they appear in a log record.
+
+    The message and the exception are replaced with plain text only if masking the record's fields
+    leaves a secret in them.
+    """
     fields = vars(record)
     for name in (fields.keys() - _STANDARD_FIELDS) | {"args", "exc_text", "stack_info"}:
         fields[name] = _masked(fields.get(name))
     if isinstance(record.msg, dict):
         # Formatters such as structlog's need it to stay a dict.
         record.msg = {key: _masked_object(item) for key, item in record.msg.items()}
-    with contextlib.suppress(Exception):  # log handlers report a malformed record
+    # Ignore a malformed record here. The log handlers will report it.
+    with contextlib.suppress(Exception):
         message = record.getMessage()
         if (masked := _masked(message)) is not message:
             record.msg, record.args = masked, ()

@@ -52,7 +52,9 @@ class _Log:
     spool: Spool
     due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
     ended: float | None = None
-    in_report: bool = True  # every byte was also offered to the output excerpt in the report
+    # Whether all of this log also went to the output excerpt in the attempt's report. If so, a log
+    # that fits in the excerpt needs no upload.
+    in_report: bool = True
     rejected: bool = False
 
 
@@ -223,7 +225,7 @@ class Uploader:
 
 
 def _fits_excerpt(spool: Spool) -> bool:
-    """Whether the report holds this output byte for byte."""
+    """Whether the excerpt in the attempt's report can hold this whole log, unchanged."""
     if spool.sent or spool.size > EXCERPT_BYTES:
         return False
     try:

@@ -44,7 +44,9 @@ def _wrap(stream: Any) -> None:
         is_plain = isinstance(text, str) and not args and not kwargs
         if _local.is_passing or not is_plain or (control := current_control()) is None:
             return original(text, *args, **kwargs)
-        uncaptured(control.print, original, text)  # one stream may write to the other
+        # Suspend capturing during the write. One stream may forward its text to the other, which
+        # would capture it twice.
+        uncaptured(control.print, original, text)
         return len(text)
 
     vars(write)["_tocsin_wrapper"] = True

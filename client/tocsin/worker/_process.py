@@ -100,8 +100,8 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
         grace: seconds from the stop request to SIGKILL.
 
     Raises:
-        ControlFlow: it was stopped.
-        AttemptFailed: anything else.
+        ControlFlow: the attempt was stopped.
+        AttemptFailed: the handler failed, or its process died.
     """
     output = Output(log=control.log)
     ended, outcome = _run_child(work, control, grace, output)
@@ -159,7 +159,9 @@ def _run_child(
                 on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
             )
         finally:
-            theirs.shutdown(socket.SHUT_WR)  # processes that the child forked may still hold it
+            # Closing the socket would not end the listener, because processes that the child forked
+            # may still have it open.
+            theirs.shutdown(socket.SHUT_WR)
             listener.join()
     for file, masker in maskers.items():
         _relay(output, file, masker.flush())
@@ -234,7 +236,7 @@ def main() -> None:
     os.set_inheritable(pipe.fileno(), False)
     importing.set()
     multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
-    work = pickle.load(sys.stdin.buffer)  # noqa: S301 - as above
+    work = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the worker
     importing.clear()
     _logging.print_by_default(LOG_FORMAT)
     _call(work, pipe)

@@ -41,7 +41,8 @@ class Lifetime:
     def ended(self) -> str | None:
         """Checks memory after attempts have ended. Returns the reason to drain, if there is one.
 
-        Memory is not checked before that, so even a limit that is too low lets some work finish.
+        Memory is checked only when an attempt ends, so a worker finishes some work even if its
+        limit is too low.
         """
         if self._max_bytes is None or (used := resident_bytes()) <= self._max_bytes:
             return None

@@ -13,7 +13,7 @@ REPORTS_IN_FLIGHT_MAX = 8  # unanswered frames; more would delay heartbeats too 
 REPORT_EVERY = 0.01  # seconds between two frames, unless the reports fill one
 REPORT_BEHIND = 0.1  # replaces REPORT_EVERY while a frame is unanswered, as the node is busy
 REPORT_BUSY = 0.25  # seconds to collect reports while other runs are waiting to start
-REPORT_BYTES_MAX = 1024 * 1024  # of one frame, far below the message limit
+REPORT_BYTES_MAX = 1024 * 1024  # size limit of a frame, far below the gRPC message limit
 BATCH_DEFAULT = 256  # items in one frame, if the leader names no limit
 
 Item = worker_pb2.Completions.Item
@@ -70,7 +70,8 @@ class Reports:
         frame = worker_pb2.Completions(seq=self._seq + 1)
         unsent, unacknowledged = self.unsent, self._unacknowledged
         sent: list[Ended] = []
-        runs: list[str] = []  # `runs`, `tokens` and `results` are the columns for successes
+        # Successes are sent as three parallel lists: `runs`, `tokens` and `results`.
+        runs: list[str] = []
         tokens: list[int] = []
         results: list[bytes] = []
         size = 0

@@ -1,4 +1,7 @@
-"""Runs the coroutine that a plain handler returns, as a decorator of an `async def` does."""
+"""Runs a coroutine that a non-async handler returns.
+
+That happens when a non-async decorator wraps an `async def` function.
+"""
 
 from __future__ import annotations
 

@@ -20,7 +20,8 @@ SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 NAME_RULE = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
 SECRET_BYTES_MAX = 64 * 1024
 MASK = b"***"
-# Parts of a value, such as its lines, are masked separately from this length on.
+# A part of a secret, such as one of its lines, is also masked on its own if it is at least this
+# long.
 PART_LENGTH_MIN = 8
 REVEALED_MAX = 1_000  # values that a process masks; the least recently read is dropped
 

@@ -42,12 +42,15 @@ log = logging.getLogger("tocsin.worker")
 REPORTS_WAITING_MAX = 1_000  # maximum unsent reports; at this many, the worker accepts no runs
 COALESCE = 0.02  # minimum seconds between two credit frames
 COALESCE_LITTLE = 0.1  # replaces COALESCE when the credit has grown by less than a quarter
-STALL = 1.0  # seconds that the loop may be blocked before leases are renewed immediately
+# If the event loop was blocked for more than this many seconds, a heartbeat is sent at once.
+STALL = 1.0
 ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgements
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
 HELD_MAX = 10_000  # maximum leases in a Hello, including those with unacknowledged reports
 GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
-CROSSED_WITHIN = 0.25  # seconds until a run is released if another shard's run took its slot
+# Seconds that a confirmed run may wait for a slot that another shard's run has taken. After that,
+# the run is given back to its leader.
+CROSSED_WITHIN = 0.25
 FEATURES = ("params", "fan-out")  # optional assignment features that this worker supports
 
 
@@ -110,7 +113,9 @@ class Session:
         self._running: dict[Key, Attempt] = {}
         self._unconfirmed: list[Assigned] = []
         self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
-        self._unbegun: deque[Lease] = deque()  # started, but the handler may not have been called
+        # Leases of the attempts that were passed to a runner, which may not have called their
+        # handlers yet.
+        self._unbegun: deque[Lease] = deque()
         self._unacknowledged: dict[Key, Ended] = {}
         self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # attempts still running whose lease the leader has ended
@@ -120,7 +125,9 @@ class Session:
         self._drain_reason: str | None = None
         self._drain_time: float | None = None  # when attempts that are still running get stopped
         self._abort_time: float | None = None
-        self._drained_since: float | None = None  # when only acknowledgements were left to wait for
+        # When a draining session first had no attempts left, and was waiting only for
+        # acknowledgements.
+        self._drained_since: float | None = None
         self._wake = asyncio.Event()
         self._awake = clock()  # when the loop last ran, to detect stalls
         self._awake_monotonic = time.monotonic()
@@ -308,14 +315,17 @@ class Session:
         ]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            if self._is_done() or tasks[1] in done:  # after a failed write, acks may be unread
+            # Let the reader finish. After a drain or a failed write, acknowledgements may still be
+            # unread.
+            if self._is_done() or tasks[1] in done:
                 await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
         finally:
             stream.cancel()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        for task in tasks:  # in this order, so that the node's error wins over a failed write
+        # Check the reader first, so that the node's own error is reported and not a failed write.
+        for task in tasks:
             if task in done:
                 error = task.exception()
                 if error is None:
@@ -365,7 +375,9 @@ class Session:
         acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
         count it as an attempt.
         """
-        # Leases that are still held, which are listed separately, or are known to have ended.
+        # `given_up` holds the leases that expired here. It leaves out leases still in the table,
+        # which the return statement adds, and leases that the leader ended or that date from an
+        # earlier incarnation.
         known = self.table.keys() | self._lost | self._void
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)
@@ -487,7 +499,11 @@ class Session:
     def _hold(
         self, assignment: Assignment, runs: Sequence[str], payloads: Sequence[bytes], now: float
     ) -> None:
-        """Records newly assigned runs. Skips known ones, and any missing from a per-run list."""
+        """Records newly assigned runs.
+
+        It skips a lease that the session already has. If the message's per-run lists differ in
+        length, it skips the runs beyond the shortest.
+        """
         token, timeouts = assignment.token, assignment.timeouts
         count = min(len(runs), len(payloads), len(timeouts), len(assignment.handlers))
         indexes = {(runs[index], token): index for index in range(count)}
@@ -572,7 +588,9 @@ class Session:
     async def _write(self, stream: SessionStream) -> Failure | None:
         """Sends due frames, most urgent first. Returns None once the worker is drained."""
         while True:
-            self._stop_overdue()  # before sending reports, in case the process was suspended
+            # The process may have been suspended, so handle expired leases before sending any
+            # report.
+            self._stop_overdue()
             frame = self._next_frame()
             if frame is not None:
                 await stream.write(frame)
@@ -663,11 +681,12 @@ class Session:
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:
-        """The free slots, and the number of the last assignment frame that they account for."""
+        """Returns the credit to offer, and the number of the last assignment frame received."""
         if self._drain_reason is not None:
             return 0, self._assign_seq
         taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
-        # An unacknowledged report takes no slot, but its lease must still fit in a Hello.
+        # A Hello lists at most HELD_MAX leases, including those with unacknowledged reports. Such
+        # leases take no slot, so they need this separate limit.
         hello_room = HELD_MAX - taken - len(self._unacknowledged)
         # Take fewer runs while reports pile up, since their leases also need heartbeats.
         report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
@@ -678,10 +697,11 @@ class Session:
         return self._worker.start_window.free(free, unbegun), self._assign_seq
 
     def count_unbegun(self) -> int:
-        """Counts the started attempts whose handlers have not been called yet.
+        """Counts the attempts that were passed to a runner but whose handlers are not called yet.
 
-        Attempts are checked in order, and all from the first uncalled one on are counted. The
-        waiting times of the earlier ones are passed to the flow-control window.
+        The count is an upper bound: it includes every attempt from the oldest uncalled one on. The
+        attempts before that one are removed from `_unbegun`, and the times that they waited are
+        passed to the flow-control window.
         """
         unbegun = self._unbegun
         waits: list[float] = []

@@ -29,7 +29,9 @@ from tocsin.worker._sharing import Sharing
 log = logging.getLogger("tocsin.worker")
 
 ASK_AFTER = 1.0  # seconds between requests for the shard list, while no session is established
-LOCATE_WITHIN = 1.0  # seconds to wait for a new shard's addresses, before its stream is relayed
+# Seconds to wait for a new shard's addresses. Without them, its session connects through another
+# shard's node, which relays the stream.
+LOCATE_WITHIN = 1.0
 SESSIONS_MAX = 64  # twice the shards that a cluster can have
 
 
@@ -59,7 +61,8 @@ class ShardSessions:
         self._start = start
         self._clock = clock
         self._lifetime = lifetime
-        self._sessions = {HOME: self.home}  # a closed one stays until its handlers have ended
+        # By shard. A closed session stays here until its handlers have ended.
+        self._sessions = {HOME: self.home}
         # One per open session, except the home shard's.
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._active: set[int] = set()
@@ -153,13 +156,16 @@ class ShardSessions:
             session.start_if_waiting()
         self.balance()
 
-    # What a session needs to know of the others
+    # Methods through which one session reads or affects the others
 
     def running_count(self) -> int:
         return sum(session.running_count for session in self._sessions.values())
 
     def is_drained(self) -> bool:
-        """Whether all sessions are drained. They end together, so any shard can shorten a drain."""
+        """Whether all sessions are drained.
+
+        No session closes before then, so that any shard can still send an earlier drain deadline.
+        """
         drained = [session.is_drained() for session in self._sessions.values()]
         return all(drained)
 
@@ -231,7 +237,9 @@ class ShardSessions:
                 if not session.running_count:
                     del self._sessions[shard]
             elif shard not in self._active and not task.cancelling():
-                if shard in self._removed:  # otherwise the home shard may be about to list it
+                # Log only a confirmed removal. A shard can also be inactive because it is new and
+                # the home shard has not listed it yet.
+                if shard in self._removed:
                     log.info("shard %d was removed; closing its session", shard)
                 task.cancel()
         for shard in sorted(self._active - self._sessions.keys()):

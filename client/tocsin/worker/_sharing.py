@@ -14,7 +14,8 @@ from dataclasses import dataclass
 
 # All in seconds.
 TURN = 0.1  # how long newly freed slots go to the same shard
-# How long idle shards keep their credit once another has a backlog; their runs may be on the way.
+# How long shards without a backlog keep their credit after another shard reports one. They may have
+# just sent assignments that use it.
 GRACE = 0.05
 PATIENCE = 0.5  # how long a shard with a backlog may leave its credit unused
 PATIENCE_MAX = 4.0  # the limit to which PATIENCE grows for a shard whose assignments arrive late
@@ -29,7 +30,7 @@ class Share:
         credit: how many more runs it may assign.
         backlog_since: when it reported ready runs for this worker. None if it has none.
         late: it left its credit unused and has assigned nothing since. It gets one slot at a time.
-        silent: it has not been heard from since it was late. It gets nothing.
+        silent: no frame has come from it since it was marked `late`. It gets no credit.
     """
 
     credit: int = 0
@@ -77,7 +78,10 @@ class Sharing:
             share.used = share.late = False
 
     def assigned(self, share: Share, count: int, now: float) -> None:
-        """Deducts assignments from a share's credit, which may have been withdrawn meanwhile."""
+        """Records that a shard has assigned `count` runs, and deducts them from its credit.
+
+        The credit may already have been withdrawn, if the assignments arrive late.
+        """
         if share.late and not share.credit:
             share.patience = min(1.5 * share.patience, PATIENCE_MAX)
         elif share.credit and (share.backlog_since is None or now - share.offered < PATIENCE):

@@ -35,7 +35,11 @@ class Budget:
 
 
 class Spool:
-    """The unsent part of one log. Its file holds the log's start, then a ring buffer of its end."""
+    """The unsent part of one log.
+
+    Its temporary file has two parts: the log's first `HEAD_BYTES`, and a ring buffer with the
+    latest `TAIL_BYTES`.
+    """
 
     def __init__(self, budget: Budget) -> None:
         self.size = 0

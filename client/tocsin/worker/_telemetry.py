@@ -1,4 +1,4 @@
-"""Sends the telemetry that is buffered in an attempt's process, which exits without exit hooks."""
+"""Flushes telemetry in an attempt's process, which exits without running `atexit` hooks."""
 
 from __future__ import annotations
 

@@ -20,7 +20,10 @@ def encodable(text: str) -> str:
 
 
 def text_of(value: object) -> str:
-    """`str(value)`, encodable and with secrets masked, or a note in its place if that raises."""
+    """Returns `str(value)`, safe for UTF-8 and with secrets masked.
+
+    If `str` raises, it returns a message that names the exception's type.
+    """
     try:
         return revealed.mask(encodable(str(value)))
     except BaseException as error:  # `__str__` is user code, which may raise anything
@@ -45,5 +48,8 @@ def traceback_of(error: BaseException) -> str:
 
 
 def loggable(text: str) -> str:
-    """Renders the text and indents further lines, so that it cannot forge a log line."""
+    """Makes text safe to log, so that it cannot forge a log line.
+
+    Control characters are dropped or escaped, and every line after the first is indented.
+    """
     return render(text).rstrip("\n").replace("\n", "\n    ")

@@ -20,7 +20,7 @@ class BlockingCall(Protocol):
     name: str  # for the thread, while it runs the call
 
     def run_sync(self) -> bool:
-        """Makes the call and records its outcome. Returns whether the thread must be retired."""
+        """Makes the call and records its outcome. Returns whether the thread must then exit."""
 
     def no_thread(self, error: RuntimeError) -> None:
         """Records that the system refused a thread for the call."""
@@ -46,7 +46,9 @@ class ThreadRunner:
         self._flush = flush
         self._lock = threading.Lock()
         self._calls: deque[BlockingCall] = deque()
-        self._idle: dict[threading.Event, None] = {}  # newest is woken first, so spares time out
+        # The events on which idle threads wait. The thread that became idle last is woken first, so
+        # that surplus threads time out.
+        self._idle: dict[threading.Event, None] = {}
         self._has_standby = False  # a thread was woken or started, and has not taken a call yet
 
     def add(self, calls: Iterable[BlockingCall]) -> None:
@@ -93,7 +95,10 @@ class ThreadRunner:
                 woken.clear()
 
     def _run_calls(self, woken: threading.Event) -> bool:
-        """Runs calls until none is left and this thread is idle. Returns True if it must retire."""
+        """Runs queued calls until none is left, then registers this thread as idle.
+
+        Returns True, without registering, if a call requires the thread to exit.
+        """
         thread, is_first = threading.current_thread(), True
         while True:
             with self._lock:

@@ -139,7 +139,7 @@ class Worker(Application):
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
-        Lifetime(max_runs, max_memory)  # validates them
+        Lifetime(max_runs, max_memory)  # built only to validate the two limits
         self.max_runs = max_runs
         self.max_memory = max_memory
         self.secrets_dir = secrets_dir
