@@ -44,7 +44,7 @@ class NodeClock(Protocol):
         """Why this node should not lead; empty if it may."""
 
     def doubts(self, node_id: str, *, wall_ms: int | None, tzdata: str) -> str:
-        """This node's reason why another member should not lead; empty if there is none.
+        """Returns why this node considers another member unfit to lead; empty if it does not.
 
         Args:
             wall_ms: the wall time that the member has just reported, if any.

@@ -18,7 +18,8 @@ from tocsin_node.raft.errors import SnapshotFailed
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import StateDigest
 
-# The leader reuses a digest for this multiple of the time that computing it took.
+# After computing a digest, the leader requests no new one for this many times as long as the
+# computation took.
 REUSE_FACTOR = 10
 _CHECKPOINTS_KEPT = 8
 
@@ -60,7 +61,7 @@ class Comparison:
         self._form = form
         self._digest = digest
         self._checkpoint = checkpoint
-        # by purpose ("digest", "checkpoint"), the index to act at
+        # The log index at which each pending request ("digest" or "checkpoint") is to be served.
         self._wanted: dict[str, int] = {}
         self._hashing: asyncio.Future[bytes] | None = None
         self._reuse_until = 0.0
@@ -93,8 +94,8 @@ class Comparison:
             self._ask("checkpoint")
 
     def _ask(self, purpose: Literal["digest", "checkpoint"]) -> None:
-        # Sent as a state_digest of form (encoding version) 0, which older releases ignore. They
-        # would close the link on an unknown message type.
+        # The request is a state_digest message with `form` (the encoding version) set to 0, so that
+        # older releases ignore it. A new message type would make them close the link.
         request = {
             "type": "state_digest",
             "index": self._core.last_position()[0],

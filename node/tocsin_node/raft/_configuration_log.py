@@ -1,4 +1,4 @@
-"""Keeps `Members` at the last configuration (member list) in the log, committed or not."""
+"""Keeps `Members` in step with the log's latest configuration (member list), committed or not."""
 
 from __future__ import annotations
 

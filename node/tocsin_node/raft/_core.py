@@ -45,8 +45,8 @@ _syncobj: Any = pysyncobj.syncobj
 
 SUPPORTED_VERSION = "0.3.17"
 
-# The first byte of an entry is its type. REGULAR is PySyncObj's; it ignores the types that we add,
-# such as configuration.MEMBERSHIP.
+# The first byte of a log entry is its type. REGULAR is PySyncObj's type for commands. PySyncObj
+# ignores the types that Tocsin adds, such as configuration.MEMBERSHIP.
 REGULAR = b"\x00"
 
 # Maximum entry bytes per message. PySyncObj would send a larger entry in pickled chunks.
@@ -190,7 +190,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             raftMaxTimeout=high / 1000,
             appendEntriesPeriod=heartbeat_interval_ms / 1000,
             leaderFallbackTimeout=cut_off_timeout_ms / 1000,
-            # Unused with our transport, but PySyncObj requires at least the election timeout.
+            # Our transport ignores this setting, but PySyncObj rejects a value below the election
+            # timeout.
             connectionTimeout=high / 1000,
             appendEntriesUseBatch=False,
             appendEntriesBatchSizeBytes=APPEND_BYTES_MAX,
@@ -215,8 +216,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         transport.on_refused = founding.refused_by
         self.addOnTickCallback(hooks.after_send)
 
-    # Accessors for the engine and the rules. They are not properties, because PySyncObj's
-    # constructor reads every attribute of its class before the object is complete.
+    # Getters that the engine and `MessageRules` call. They are methods and not properties, because
+    # PySyncObj's constructor reads every attribute of its class before the object is complete.
 
     def now(self) -> float:
         """Returns the monotonic time, in seconds, that PySyncObj uses for its deadlines."""
@@ -248,7 +249,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return int(self._SyncObj__raftLastApplied)
 
     def own_term_applied(self) -> bool:
-        """Whether this is a leader whose first entry of its own term is applied here."""
+        """Whether this node is the leader and has applied the first entry of its term."""
         return self.is_leader() and self.applied_index() >= self._SyncObj__noopIDx
 
     def is_connected(self, node: PeerNode) -> bool:
@@ -364,7 +365,11 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return kind in ("next_node_idx", "response_vote", "pre_vote_reply")
 
     def _is_connecting(self) -> bool:
-        """Whether this node has just started and a peer may still reveal that it lost data."""
+        """Whether this node has just started and is not yet connected to all of its peers.
+
+        It ignores pre-votes meanwhile, because a peer's hello may still show that this node has
+        lost data.
+        """
         starting = self.now() < self._connect_until
         return starting and not all(map(self.is_connected, self.members.peers))
 
@@ -410,8 +415,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         held = self.rejoin.match_index(node)
         self.rejoin.linked(node, rejoining=False)
         if held is not None and self.is_leader() and node in self.members.peers:
-            # The peer's acks count from here on, but only up to this node's durable index, because
-            # PySyncObj assumes that the leader's own copy is stored.
+            # The peer has regained its vote, so what it has acknowledged counts towards commits.
+            # Cap that at this node's durable index, because PySyncObj assumes that the leader has
+            # stored every entry that it counts.
             self._SyncObj__raftMatchIndex[node] = min(held, self._journal.durable_index)
             self._hooks.on_progress()
 
@@ -587,8 +593,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self._commit_unsent
             and self._links.loop.time() < self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
         ):
-            # The commit that set this timer has gone out with a batch. Wait the full delay for the
-            # later commit that is still unannounced.
+            # The commit index for which this timer was set has been sent with a batch, and a later
+            # one is waiting. Restart the timer, so that the later one gets its full delay.
             until = self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
             self._commit_timer = self._links.loop.call_at(until, self._send_commit)
         elif self._commit_unsent:
@@ -605,7 +611,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self._hooks.on_progress()
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
-        # PySyncObj calls this when an election is due. A leadership transfer skips the pre-vote.
+        # PySyncObj calls this when an election is due, and starts one only if it returns True. An
+        # election for a leadership transfer needs no pre-vote.
         is_voter = self.members.own.id in self.members.voters
         if self.rejoin.rejoining or self._journal.blocked or not is_voter:
             self.forget_leader()
@@ -626,7 +633,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
         if self.next_index(node) <= self._journal.first_index:
-            return  # The previous entry, which even a heartbeat must name, is compacted.
+            # Even a heartbeat must name the entry before the peer's next one, and that entry has
+            # been compacted.
+            return
         budget = SEND_BYTES_PER_PASS
         heartbeat = True
         clock = None if self._clock is None else self._clock.heartbeat_ms()

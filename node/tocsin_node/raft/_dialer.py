@@ -46,7 +46,8 @@ class Dialer:
         if loop.time() - self._resolved_at < RESOLVE_PERIOD_S:
             return
         try:
-            # No timeout of our own: an abandoned lookup would still occupy an executor thread.
+            # The lookup has no timeout, because an abandoned one would still occupy an executor
+            # thread.
             self._records = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
         except OSError as error:
             self._resolve_error = error.strerror or str(error)

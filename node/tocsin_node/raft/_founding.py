@@ -49,7 +49,11 @@ class Founding:
         members.listeners.append(self._confirm)
 
     def may_stand(self) -> bool:
-        """Whether this node may start an election. It may once any node has (the term is not 0)."""
+        """Whether this node may start an election.
+
+        A node on a new folder waits for the other founders, unless a term above 0 shows that an
+        election has already been held.
+        """
         if not self._folder.is_new or self._term():
             return True
         if not self._needs_all:

@@ -14,7 +14,8 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-# One message can hold two log entries of the maximum size (4 MiB); the rest is for framing.
+# A message can hold two log entries of the maximum size (4 MiB each). The last MiB is for the other
+# fields and the framing.
 FRAME_BYTES_MAX = 9 * 1024 * 1024
 # Frame limit until the peer has identified itself.
 HELLO_BYTES_MAX = 4096
@@ -80,7 +81,8 @@ class Hello(TypedDict):
         stored: the highest committed index on the sender's disk.
         expects: what the sender knows that the receiver has stored (see _rollback.py).
         backup: the fingerprint of the backup that the cluster was restored from, if any.
-        new: whether the sender needs a message as proof that it was accepted (see _founding.py).
+        new: whether the sender's folder still awaits acceptance by the other founders. A receiver
+            that accepts it sends a message at once, as proof (see _founding.py).
         shard: the sender's shard; absent for shard 0.
     """
 

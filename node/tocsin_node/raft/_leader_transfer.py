@@ -122,7 +122,8 @@ class LeaderTransfer:
         )
         try:
             async with asyncio.timeout_at(deadline):
-                # The round gets a later deadline, so that the timeout above expires first.
+                # Give the ping round an extra second, so that the enclosing timeout expires first
+                # and the caller gets TransferFailed.
                 round_ = await self._confirm(deadline - asyncio.get_running_loop().time() + 1)
                 while successor is None:
                     if member.term != term or not member.is_serving:
@@ -215,8 +216,8 @@ class LeaderTransfer:
                 self._core.step_down()
                 self._core.hand_over_to(target)
                 return
-            # Allow for the slow syncs of the entry in flight, the new term, this node's vote and
-            # the journal's watermark file.
+            # The transfer waits for several syncs on this slow disk: those of the entry in flight,
+            # the new term, this node's vote and the journal's watermark file.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
             leave = self._transfer_automatically([reason], target.id, timeout)
             self._automatic = spawn(leave, "handing over leadership")

@@ -28,7 +28,8 @@ HANDOVER_TIMEOUT_S = 3.0
 
 logger = logging.getLogger(__name__)
 
-# Awaited once a change has passed its checks. An exception cancels the change.
+# A callback that is awaited after a membership change has passed its checks and before it is
+# appended to the log. If it raises, the change is not made.
 Record = Callable[[], Awaitable[object]]
 
 

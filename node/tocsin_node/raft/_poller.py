@@ -42,7 +42,8 @@ class LoopPoller:
         if old is not None and old.callback == callback:
             subscription = old
         else:
-            # The descriptor may be reused from a closed socket, so drop its old callbacks first.
+            # The descriptor's number may have belonged to a socket that is now closed, so drop the
+            # old callbacks first.
             self.unsubscribe(descr)
             subscription = self._subscriptions[descr] = _Subscription(descr, callback)
         added = eventMask & ~subscription.mask

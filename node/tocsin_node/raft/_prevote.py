@@ -16,7 +16,8 @@ from typing import Any, Protocol
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
-# For this many election timeouts, a node refuses candidates whose clock or tzdata it distrusts.
+# A node may refuse a candidate whose clock or tzdata it distrusts, but only for this many election
+# timeouts after it last heard from a leader.
 DOUBT_TIMEOUTS = 4
 
 
@@ -120,7 +121,8 @@ class PreVote:
         self._core.forget_leader()
         self._round += 1
         self._round_term = self._core.current_term() + 1
-        # The others' timeouts may not have expired yet, so retry soon, after a random delay.
+        # Peers refuse until their own election timeouts expire, so end this round soon and ask
+        # again. The round's length is random.
         self._round_ends = now + self._timeout_s[0] * random.uniform(0.2, 0.4)  # noqa: S311
         self._granted.clear()
         index, term = self._core.last_position()

@@ -31,9 +31,10 @@ def describe_loss(known: Progress, log: LogState) -> str:
         return f"it is in term {log.term}, but had reached term {known.term}"
     # A later leader may remove acknowledged entries that were never committed.
     required = known.acked if log.term == known.term else 0
-    # Committed entries are required too, unless the log has an entry of a later term, which shows
-    # that the cluster has continued with this log. If that lost committed entries, the nodes that
-    # still have them stop with LogConflict.
+    # The log must also contain the committed entries that the node had stored. The exception is a
+    # log with an entry of a later term, which shows that the cluster has already continued from
+    # this log. If committed entries were lost that way, the nodes that still have them stop with
+    # LogConflict.
     if log.last_term <= known.term:
         required = max(required, known.committed)
     if log.last_index < required:

@@ -1,9 +1,10 @@
 """Group commit: queues proposals, batches them into log entries, and returns their results.
 
 One batch is in flight at a time. A batch closes at `max_batch_ops` or `max_batch_bytes`; a larger
-operation gets its own entry. A lone request never waits. After a batch of several operations, the
-next batch waits for up to 2 ms, or until it has as many. During a herd (many jobs due at once) it
-waits longer, because each entry costs every process a wake-up and cold CPU caches.
+operation gets its own entry. After a batch of one operation, the next is appended without delay.
+After a batch of several, the next waits until as many operations are queued, or for up to 2 ms.
+During a herd (many jobs due at once) it waits longer, to make fewer and larger entries: each entry
+wakes every process, whose CPU caches are cold by then.
 """
 
 from __future__ import annotations
@@ -20,16 +21,19 @@ from tocsin_node.raft.options import RaftOptions
 
 # How long the next batch waits for more operations after a batch that had several.
 HOLD_S = 0.002
-# The longer wait after a herd batch: one with at least HERD_BYTES of fires and worker reports.
+# The wait that replaces HOLD_S after a herd batch. That is a batch in which internal proposals,
+# such as fires and worker reports, add up to at least HERD_BYTES.
 HERD_HOLD_S = 0.016
 HERD_BYTES = 12 * 1024
-# Event loop iterations between applying a herd batch and waking its proposers, who then do a lot of
-# work. An API request that arrived during the apply needs this many iterations to be read.
+# After a herd batch is applied, its proposers get their results this many event loop iterations
+# later. They then keep the loop busy, and the delay lets an API request that arrived during the
+# apply be read first.
 ANSWER_DELAY_TURNS = 5
-# gRPC needs about six loop iterations to accept a call, so calls queue up when iterations are long.
-# After each herd batch, proposals therefore pause while API calls arrive at most this far apart.
+# gRPC needs about six event loop iterations to accept a call, so calls queue up when iterations are
+# slow. After a herd batch, results and the next batch are therefore held back for as long as a new
+# API call arrives in every interval of this length.
 CALL_GAP_S = 0.003
-# The longest such pause, which is about the time that processing one entry takes.
+# The limit on that pause for API calls. It is about the time that processing one entry takes.
 CALL_PAUSE_S = 0.030
 
 
@@ -258,7 +262,10 @@ class Proposals:
             self._settled.popleft().answer()
 
     def fail_lost(self, term: int | None, not_leader: Callable[[], RaftError]) -> None:
-        """Fails proposals from any term but `term`, which is None if this node does not lead."""
+        """Fails the proposals that were made in a term in which this node no longer leads.
+
+        `term` is the term in which it leads now, or None if it is not the leader.
+        """
         batch = self.in_flight
         if batch is not None and batch.term != term:
             self.in_flight = None

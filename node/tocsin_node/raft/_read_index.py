@@ -90,7 +90,10 @@ class Rounds:
         self._settle()
 
     def fail_lost(self, term: int | None, error: Callable[[], Exception]) -> None:
-        """Fails waiters from any term but `term`, which is None if this node does not lead."""
+        """Fails the callers that began waiting in a term in which this node no longer leads.
+
+        `term` is the term in which it leads now, or None if it is not the leader.
+        """
         while self._waiting and term != self._term:
             _, future = self._waiting.popleft()
             if not future.done():

@@ -57,7 +57,10 @@ class Rounds(Protocol):
 
 @dataclass
 class _Admission:
-    """The leader's progress in readmitting one node. `round` is the ping round all must answer."""
+    """The leader's progress in readmitting one node.
+
+    `round` is the number of the ping round that every other member must answer.
+    """
 
     term: int
     round: int
@@ -139,7 +142,11 @@ class Rejoin:
         self._match[node.id] = (self._core.current_term(), max(known, index))
 
     def pump(self) -> None:
-        """Requests this node's readmission, and advances that of its peers. Called in each pass."""
+        """Does the periodic work of rejoining. The engine calls it in each pass.
+
+        A rejoining node asks the leader for its vote back, and a leader takes the next step in
+        readmitting each rejoining peer.
+        """
         if self.rejoining:
             self._send_ready()
         for node in self._members.peers:

@@ -102,7 +102,10 @@ class RollbackGuard:
                 self._commit_acked(known)
 
     def announcement(self) -> Message:
-        """A keep-alive ping with this node's progress, so that followers know each other's."""
+        """Builds a keep-alive ping that carries this node's term and stored commit index.
+
+        It is sent to every peer, so that followers also learn each other's progress.
+        """
         term = self._journal.getCurrentTerm()
         return {"type": "ping", "round": 0, "term": term, "stored": self.committed}
 
@@ -129,8 +132,8 @@ class RollbackGuard:
         if self._folder.rejoining or expected.folder != self._folder.incarnation.folder:
             return
         if loss := describe_loss(expected, self._log_state()):
-            # Save the peer's record, so that this node also refuses to start while that peer is
-            # down.
+            # Save what the peer knows this node had stored. The next start then finds the loss too,
+            # even if that peer is down.
             self._records[self._id] = expected
             self.close()
             raise self._rolled_back(loss, f"node {peer.id}")

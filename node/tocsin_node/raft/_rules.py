@@ -4,8 +4,8 @@ PySyncObj alone can lose acknowledged entries in three ways. These rules prevent
 
 - A follower delays ("holds") a successful ack until its entries are durable. PySyncObj assumes that
   the leader's own copy is durable, so a leader sets aside ("parks") a follower's ack until it has
-  synced those entries itself. Meanwhile, an ack that reports no progress is passed on, so that a
-  slow disk does not look like a dead node.
+  synced those entries itself. While an ack is delayed, a copy that acknowledges nothing takes its
+  place, so that a node with a slow disk does not look dead.
 - Acks carry their term, and an ack from another term is ignored, because the follower may have
   truncated the entry since.
 - A follower never truncates entries that match the leader's. Otherwise a duplicated or reordered
@@ -65,7 +65,8 @@ class MessageRules:
         self._held: deque[tuple[Any, Message]] = deque()
         # Each peer's latest ack for entries that this leader has not synced yet.
         self._parked: dict[Any, tuple[Message, Deliver]] = {}
-        # Per peer: the term and lowest next index of its rejections since its last successful ack.
+        # For each peer that has rejected entries since its last successful ack: the term, and the
+        # lowest index from which it asked the leader to resend.
         self._refused: dict[Any, tuple[int, int]] = {}
         self._votes_term = 0
         self._voters: set[Any] = set()
@@ -84,7 +85,11 @@ class MessageRules:
         return False
 
     def release(self) -> None:
-        """After each sync: sends our acks and counts peers' acks for entries now durable here."""
+        """Handles the acks that were waiting for a journal sync. Call it after each sync.
+
+        For entries that are now durable here, it sends this node's held acks and counts the parked
+        acks of peers.
+        """
         term = self._core.current_term()
         while self._held and (
             self._held[0][1]["term"] != term or self._is_durable(self._held[0][1])
@@ -181,7 +186,8 @@ class MessageRules:
         own = journal.term_at(max(index, journal.first_index))
         if index > committed or own is None:
             return
-        # Compacted entries cannot be compared, but terms never decrease along a log.
+        # If the entry is compacted here, `own` is the term of a later entry: the log's first. Terms
+        # never decrease along a log, so only a higher term is then a conflict.
         if term > own if index < journal.first_index else term != own:
             raise LogConflict(
                 f"entry {index} (term {term}) of leader {leader} conflicts with this node's log,"
@@ -213,7 +219,8 @@ class MessageRules:
         sent_up_to = self._core.next_index(node)
         deliver(node, message)
         if message["success"] and not message["reset"]:
-            # The core resets the next index to the ack, and would resend the entries in flight.
+            # PySyncObj has just moved the peer's next index back to the acknowledged position.
+            # Restore it, or the entries in flight would be sent again.
             self._core.keep_next_index(node, sent_up_to)
         # A late rejection must not move the next index below the match index. If those entries were
         # compacted, the leader would offer the peer a snapshot forever.

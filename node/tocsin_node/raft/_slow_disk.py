@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 SLOW_SYNC_S = 0.5
-# Slowness is sustained after this many slow syncs in a row that span this long.
+# The disk counts as slow after SUSTAINED_SYNCS slow syncs in a row, once the slowness has lasted
+# for SUSTAINED_S seconds.
 SUSTAINED_SYNCS = 3
 SUSTAINED_S = 5.0
 FASTER_FACTOR = 4
@@ -19,10 +20,12 @@ STUCK_S = 10.0
 
 @dataclass(frozen=True)
 class Slowness:
-    """The duration of the leader's latest sync, and the peers that beat all its recent syncs.
+    """Evidence that the leader's disk is slow.
 
-    `stuck` means that the sync has not returned yet, so a leadership transfer could not finish
-    either.
+    Attributes:
+        sync_s: how long the leader's latest sync took, or has taken so far.
+        faster: the peers that were at least `FASTER_FACTOR` times as fast in each recent sync.
+        stuck: the sync has not returned yet, so a leadership transfer could not finish either.
     """
 
     sync_s: float

@@ -49,14 +49,16 @@ CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * CHUNK_BYTES
 # After this long without progress, a transfer resumes from the last acknowledged offset.
 RESEND_S = 2.0
-# The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for SLEEP_FACTOR times
-# as long. The event loop needs the GIL, and all nodes on a machine take their snapshots at once.
+# The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for SLEEP_FACTOR times as
+# long. That leaves the GIL to the event loop, and leaves CPU for other nodes on the same machine,
+# which take their snapshots at the same time.
 WORK_S = 0.0005
 SLEEP_FACTOR = 3
 SLEEP_FACTOR_URGENT = 1  # while a backup, a follower or the next checkpoint is waiting
 SLEEP_MAX_S = 0.2
-# While the process is busy, a snapshot sleeps for SLEEP_MAX_S up to this many more times. The delay
-# is safe because the log keeps every entry meanwhile, and most herds end within these 30 seconds.
+# While the process's other threads are busy, the snapshot thread takes extra sleeps of SLEEP_MAX_S,
+# up to this many per snapshot (30 seconds in all). Most herds end within that time. The delay is
+# safe, because the log keeps every entry meanwhile.
 BUSY_SLEEPS_MAX = 150
 BUSY_SHARE = 0.15  # the share of one core above which the other threads count as busy
 # A node that has more committed entries than this to apply postpones encoding a snapshot.
@@ -204,7 +206,10 @@ class Snapshots:
         copied.add_done_callback(partial(self._guard, partial(self._copied, Base(index, term))))
 
     def _capture(self) -> asyncio.Future[Captured]:
-        """Starts copying the state, a part per engine pass. No entry is applied until it ends."""
+        """Starts copying the state. The future is done when the copy is complete.
+
+        Each engine pass copies one part, and no log entry is applied until the last part is done.
+        """
         future: asyncio.Future[Captured] = asyncio.get_running_loop().create_future()
         self._copies.append((self._hooks.capture(), future))
         self._on_progress()
@@ -317,7 +322,8 @@ class Snapshots:
     def _may_slow_down(self) -> bool:
         """Whether the snapshot thread may slow down, because nothing is waiting for it.
 
-        An overdue snapshot is not slowed, as the log grows and the state's copy stays in memory.
+        It may not once a follower or the next checkpoint is waiting. A delay lets the log grow and
+        keeps the copy of the state in memory.
         """
         return self._thread_tasks <= 1 and not (self._closed or self._overdue)
 
@@ -533,7 +539,8 @@ class Snapshots:
         base = Base(message["index"], message["index_term"])
         applied = self._core.applied_index()
         if base.at <= applied or self._journal.term_at(base.at) == base.term:
-            # This node already has these entries. Applied ones are committed, so they match too.
+            # This node needs no snapshot, as it already has the entries up to `base`. Acknowledge
+            # all applied entries too: they are committed, so they match the leader's.
             match = max(base.at, applied)
             ack = {"type": "next_node_idx", "next_node_idx": match + 1}
             self._core.send(node, ack | {"reset": False, "success": True})

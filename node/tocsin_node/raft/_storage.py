@@ -85,8 +85,8 @@ class Storage:
             disk=self.disk,
             syncer=syncer,
             snapshot=kept[0].base if kept else None,
-            # A rejoining node need not know the cluster's first index: the leader sends what it
-            # lacks.
+            # A rejoining node starts an empty log at the default index, whatever the cluster's
+            # first index is. The leader then sends it everything that it lacks.
             first_index=FIRST_INDEX if folder.rejoining else self.first_index,
         )
         self._opened.callback(journal.close)
@@ -127,7 +127,7 @@ class Storage:
         return snapshots
 
     def record(self, change: Callable[[], None]) -> None:
-        """Calls `change`, which writes the identity file; raises an OSError as JournalFailed."""
+        """Calls `change`, which writes the identity file. Converts OSError to JournalFailed."""
         try:
             change()
         except OSError as error:

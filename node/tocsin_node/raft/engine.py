@@ -3,8 +3,10 @@
 The engine works in passes: each syncs the journal, ticks the Raft core, applies committed entries
 and appends the next batch of proposals.
 
-It does not forward proposals (NotLeader names the leader), guess an unknown outcome or interpret
-commands. It stops after an exception in the apply step or a failed sync.
+A follower does not forward proposals: it raises NotLeader, which names the leader. If a proposal
+may or may not commit, the engine raises OutcomeUnknown. It does not interpret commands.
+
+The engine stops after an exception in the apply step or a failed sync.
 """
 
 from __future__ import annotations
@@ -106,8 +108,9 @@ __all__ = [
     "WrongDataDir",
 ]
 
-# A pass runs after every event. Otherwise the engine sleeps until the core's next deadline, within
-# these bounds, because wake-ups are most of an idle node's cost.
+# The engine runs a pass after every event. Between events it sleeps until the Raft core's next
+# deadline, but for no less and no more than these times. It does not poll, because wake-ups are
+# most of an idle node's cost.
 SLEEP_MIN_S = 0.020
 SLEEP_MAX_S = 0.250
 # After a gap this long between passes, pending messages are read before deadlines are checked.
@@ -134,7 +137,7 @@ class Engine:
         stamp: cluster time (UTC milliseconds) for a batch that is about to be appended.
         on_fatal: called once if the node must exit because of an exception in the state machine, a
             disk failure or a bug. The engine has stopped by then.
-        cluster_id: bound to the data folder together with the node id.
+        cluster_id: recorded in the data folder with the node id; later starts must match both.
         tls: with it, links between nodes are encrypted and both ends prove who they are; without
             it, every address must be on loopback.
         fit: whether this node is fit to lead; checked in elections and leadership transfers.
@@ -145,7 +148,7 @@ class Engine:
             fencing tokens, so they must exceed those that external systems have already seen.
         schema: the newest command schema that this node supports; sent to its peers.
         rejoin: this node's disk was lost; it has no vote until it has caught up (_rejoin.py).
-        shard_id: tells this group's folders and links from those of the cluster's other groups.
+        shard_id: this group's shard. Data folders and peers of other shards are refused.
         disk, new_syncer, new_links: the file operations, journal syncer and transport, which tests
             can replace.
     """
@@ -312,7 +315,10 @@ class Engine:
         self._on_timer()
 
     async def stop(self, *, handover: bool = False) -> None:
-        """Stops this member. Pending proposals fail with an error that says if they were logged.
+        """Stops this member.
+
+        Pending proposals fail: with OutcomeUnknown if they have entered the log, and otherwise with
+        an error that guarantees that they have not.
 
         Args:
             handover: a leader first tries, for about a second, to make another node the leader.
@@ -387,9 +393,10 @@ class Engine:
             NotLeader: this node does not lead, or that could not be confirmed within `timeout`
                 seconds.
         """
-        # The applied index is enough. This leader applies a write before acknowledging it, and
-        # serves only after applying all entries of earlier terms. So a read need not wait for
-        # entries that are committed but not yet acknowledged, of which a herd has many.
+        # Standard Raft waits here until the commit index is applied, but the applied index already
+        # covers every acknowledged write. This leader applies a write before acknowledging it, and
+        # serves only after applying all entries of earlier terms. Reads thus avoid waiting for
+        # committed but unapplied entries, of which a herd has many.
         self._check_serving()
         index = self.applied_index
         await self._round(timeout)
@@ -438,7 +445,7 @@ class Engine:
 
     @property
     def cluster_incarnation(self) -> str:
-        """The ID that each restore from a backup changes; empty if never restored or started."""
+        """The cluster's incarnation ID; empty before `start`, or if it was never restored."""
         return "" if self._folder is None else self._folder.cluster_incarnation
 
     async def transfer(self, target: str | None = None, *, timeout: float = 5.0) -> str:
@@ -579,7 +586,10 @@ class Engine:
         return self._snapshots.send(node)
 
     def note_call(self) -> None:
-        """Records that the API accepted a call, so that a herd pauses to let more calls in."""
+        """Records that an API call has arrived. During a herd, proposals then pause briefly.
+
+        The pause gives the event loop time to accept further calls; see `_proposals.CALL_GAP_S`.
+        """
         self._proposals.call_arrived = True
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
@@ -587,7 +597,7 @@ class Engine:
         if self._transport is not None:
             self._transport.use_tls(contexts)
 
-    # Admission to the queue.
+    # Checking and queueing proposals.
 
     def _check_serving(self) -> None:
         if not self._running:
@@ -601,8 +611,9 @@ class Engine:
         return NotLeader(None if leader_id == self._id else leader_id, self.term)
 
     def _submit(self, commands: Sequence[bytes], size: int, *, reserved: bool) -> Proposal:
-        # The last pass recorded whether this node is serving. If that has changed, the next pass
-        # fails the proposals queued for that term before any of them enters the log.
+        # It is safe to rely on `serving_term`, although it dates from the last pass and this node
+        # may have lost leadership since. The proposal is queued with that term, and the next pass
+        # fails proposals from a lost term before any of them enters the log.
         if self._events.serving_term is None or not self._running:
             self._check_serving()
         if self._disk_monitor is not None:
@@ -700,8 +711,9 @@ class Engine:
             logger.info("%s: %d committed entries are still to be applied", self._id, behind)
 
     def _awaits_own_sync(self) -> bool:
-        # A sole voter's core commits an entry at once, so it must not tick until the entry is
-        # durable. With other voters, _rules.py delays their acks until then instead.
+        # If this node is the only voter, the Raft core commits an entry on its next tick, so the
+        # tick must wait until the entry is durable. With more voters no wait is needed, because
+        # _rules.py does not count their acks until the entry is durable here.
         return self.members.alone and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
@@ -730,7 +742,7 @@ class Engine:
         return alone or (behind and not core.applies_later())
 
     def _on_progress(self) -> None:
-        """Schedules a pass to sync, apply and publish what a message brought."""
+        """Schedules a pass, because a message or another event has left the engine work to do."""
         self._kick()
 
     # Batches.

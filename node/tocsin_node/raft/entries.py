@@ -34,7 +34,7 @@ def apply_commands(apply: ApplyFn, index: int, entry: bytes) -> Sequence[object]
         if len(results) != len(commands):
             raise AssertionError(f"{len(results)} results for {len(commands)} commands")
     except Exception as error:
-        # PySyncObj would run the same entry again in every pass; this ends the node instead.
+        # ApplyFailed stops the node. Left to itself, PySyncObj would retry the entry in every pass.
         sha256 = hashlib.sha256(entry).hexdigest()
         raise ApplyFailed(index, sha256, f"{type(error).__name__}: {error}") from error
     return results

@@ -1,8 +1,8 @@
 """Errors of the Raft layer. The tree shows whether anything entered the log.
 
 RaftError
-  NotLeader            this node may not decide; nothing entered the log
-  Overloaded           no room, or no turn before the deadline; nothing entered the log
+  NotLeader            this node is not the serving leader; nothing entered the log
+  Overloaded           queue full, or timed out in the queue; nothing entered the log
   DiskFull             the disk is down to its reserve; nothing entered the log
   OperationTooLarge    refused before queueing; nothing entered the log
   OutcomeUnknown       the entry is in this node's log and may yet commit or vanish
@@ -14,10 +14,10 @@ RaftError
     NodeRemoved        the cluster has removed this node
     FolderRefused      a peer has refused this node's new data folder
     FileDamaged
-      JournalDamaged   the journal on disk is not what was written
-      SnapshotDamaged  nor is a snapshot, and the journal does not reach back to an older one
+      JournalDamaged   a journal file is corrupt or missing
+      SnapshotDamaged  a snapshot is corrupt, and no older one can replace it
   JournalFailed        a write or sync failed: the node stops, nothing is acknowledged after it
-    JournalFull        no room: nothing was written, and it may be tried again
+    JournalFull        the disk is full: nothing was written, and a retry is safe
   LogConflict          a leader asked to remove committed entries: the node stops
   ApplyFailed          the state machine raised: the node stops and names the entry
 """
@@ -48,7 +48,7 @@ class NotLeader(RaftError):
 
 
 class Overloaded(RaftError):
-    """The queue of proposals is full, or the deadline passed in it. Nothing entered the log."""
+    """The proposal queue is full, or a proposal timed out in it. Nothing entered the log."""
 
 
 class DiskFull(RaftError):
@@ -141,7 +141,7 @@ class AddressInUse(StartRefused):
 
 
 class AddressRefused(StartRefused):
-    """The address cannot be used: not `host:port`, not loopback, or not of this machine."""
+    """The address is not `host:port`, cannot be bound, or is not on loopback and lacks TLS."""
 
 
 class TlsRefused(StartRefused):
@@ -237,7 +237,7 @@ class JournalFull(JournalFailed):
 
 
 class EntryUnreadable(RaftError):
-    """An applied entry could not be read back from the journal. The state still has its effect."""
+    """An applied entry could not be read back from the journal. The state is not affected."""
 
 
 class LogConflict(RaftError):

@@ -51,7 +51,8 @@ class Members:
     Args:
         nodes: the founders.
         listed: addresses from the local cluster file, by node id and listener. They override the
-            replicated ones, or a cluster whose addresses all changed could not elect a leader.
+            replicated ones. Otherwise a cluster could not elect a leader after all of its addresses
+            had changed.
 
     Attributes:
         own: this node.

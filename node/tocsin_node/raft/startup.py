@@ -1,4 +1,7 @@
-"""Decides whether a node may start on an empty data folder, which may be an unmounted disk."""
+"""Decides whether a node may start on an empty data folder.
+
+A folder can be empty by accident, for example because its disk is not mounted.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,11 @@ StartFlag = Literal["join", "rejoin", "new-cluster"] | None
 def check_start(
     folder: Path, node_id: str, founders: Collection[str], flag: StartFlag, *, can_grow: bool
 ) -> bool:
-    """Returns whether the node starts without a vote. Raises StartRefused; writes nothing."""
+    """Checks the start flag against the data folder, without writing anything.
+
+    Returns whether the node starts without a vote, as a joining or rejoining node does. Raises
+    StartRefused if it must not start.
+    """
     empty = not os.access(folder / IDENTITY_NAME, os.F_OK)
     if flag == "join" and not can_grow:
         raise StartRefused("--join needs auth: in the cluster file")

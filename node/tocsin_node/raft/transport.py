@@ -67,7 +67,8 @@ logger = logging.getLogger(__name__)
 _transport: Any = pysyncobj.transport
 
 
-# Refusals which mean that the two ends come from different foundings or restores of one cluster id.
+# Refusals which mean that the two nodes have the same cluster id, but belong to clusters that were
+# created or restored separately.
 _OTHER_ORIGIN = {
     "OTHER_INCARNATION", "OTHER_BACKUP", "OTHER_START", "OTHER_MEMBERS", "UNKNOWN_NODE",
 }  # fmt: skip
@@ -103,7 +104,7 @@ class Identity:
         cluster: the cluster's incarnation, see DataDir.
         rejoining: its disk was lost, and it has no vote.
         first_index: its log's initial index; 0 if unknown.
-        members: the founders' ids, sorted. Nodes with other founders would count other majorities.
+        members: the founders' ids, sorted. Peers must agree on them, or their quorums would differ.
         backup, new: see `DataDir.backup` and `DataDir.is_new`.
     """
 
@@ -373,8 +374,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         fault = self._fault_of(link, hello)
         if fault is not None:
             if fault[0] is Refusal.OTHER_FOLDER:
-                # Send our hello first. It lists what the peer had stored, so a peer on an older
-                # copy of its folder stops before any other node accepts it.
+                # Send our hello before refusing. It says what the peer is known to have stored. A
+                # peer that runs on an older copy of its folder then detects its loss, and stops
+                # before any other node accepts it.
                 self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
             if self._tls is None or link.certified == self._name_of(hello["node_id"]):
@@ -409,7 +411,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.send(KEEP_ALIVE)
 
     def _is_crossing(self, link: PeerLink, peer: PeerNode, incarnation: Incarnation) -> bool:
-        """Whether both ends dialled at once and this link, from the lesser id, must be dropped."""
+        """Whether to drop this incoming link because the two nodes dialled each other at once.
+
+        The link dialled by the node with the greater id is the one that is kept.
+        """
         if link.expected is not None or peer.id > self._members.own.id:
             return False
         own = self._links.get(peer.id)
@@ -421,7 +426,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         """Handles a peer's refusal. Raises NodeRemoved or FolderRefused, which end this node."""
         reason, detail = message["reason"], message["detail"]
         self.refuse(link, Refusal.REFUSED_US, f"{reason}: {detail}")
-        # Only a peer that has read this node's hello knows that it means this node.
+        # Act on the refusal only if this node dialled the peer or has accepted its hello. On any
+        # other link this node has not identified itself, so the refusal cannot be about it.
         peer = link.node or link.expected
         if peer is None:
             return
@@ -431,13 +437,18 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             self._note_mismatch(peer.id, reason)
         if reason == Refusal.OTHER_FOLDER.name:
             self.on_refused(peer.id, f"that {detail}")
-        # Older releases omit `established`. Assume it only for a mismatch of restores, which shows
-        # a node on a new folder that its peer was restored.
+        # `established` means that the peer belongs to an existing cluster. Older releases omit it.
+        # Assume it then only if the refusal is about different restores, because to a node on a new
+        # folder such a refusal proves that the peer was restored from a backup.
         established = message.get("established", reason in _OTHER_RESTORE)
         self._note_origin(peer.id, reason, established, detail)
 
     def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
-        """Notes a peer of another founding or restore; calls `on_refused` if it is established."""
+        """Handles a refusal that shows the peer's cluster was created or restored separately.
+
+        It records the mismatch. If the peer is `established` (it has taken part in a cluster or was
+        restored), it also calls `on_refused`. Other refusals are ignored.
+        """
         if reason in _OTHER_ORIGIN:
             self._note_mismatch(peer_id, reason)
         if reason in _OTHER_ORIGIN and established:
@@ -503,8 +514,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:
             return Refusal.SECOND_NODE, f"{node_id!r} is this node's own id"
-        # With TLS, accept an unknown id that is not a founder's: the node may have been added while
-        # this one was down. Its certificate is checked below.
+        # With TLS, accept an unknown node unless its hello lists it as a founder, because it may
+        # have been added to the cluster while this node was down. Its certificate is checked below.
         added = self._tls is not None and node_id not in (hello.get("members") or [node_id])
         if not added and node_id not in (*self._members, *self._members.founding.voters):
             return Refusal.UNKNOWN_NODE, repr(node_id)
@@ -587,7 +598,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         link.close()
 
     def _log_refusal(self, link: PeerLink, reason: Refusal, detail: str) -> None:
-        # Rate-limit by host, as the source port varies. Refusals of this node are grouped by text.
+        # Limit repeated log lines per peer. An unidentified peer is keyed by its host, because its
+        # port varies. When a peer refuses this node, the key is the refusal's text.
         peer = link.node or link.expected
         who = link.host if peer is None else str(peer.id)
         if reason is Refusal.REFUSED_US:
@@ -616,7 +628,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         """Handles the first message after the hello, which proves that the peer accepted us."""
         link.confirmed = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
-        if peer.id not in self.rejoining:  # A rejoining peer has no record to check us against.
+        # Acceptance by a rejoining peer proves nothing, because it has lost its record of this
+        # node's data folder.
+        if peer.id not in self.rejoining:
             self.on_accepted(peer)
 
     def ended(self, link: PeerLink) -> None:
@@ -645,7 +659,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         for link in [*self._greeting, *self._links.values()]:
             link.watch(now)
 
-    # Accessors for links.
+    # The transport's resources and settings that each `PeerLink` uses (see `LinkOwner`).
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:

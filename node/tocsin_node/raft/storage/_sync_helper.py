@@ -3,7 +3,7 @@
 Run by path, in isolated mode, with one end of a socket pair as standard input. Each message
 and each answer is one byte:
 
-    D   with two descriptors attached: from now on sync this file, and once its folder
+    D   with two descriptors attached: the file to sync from now on, and its folder to sync once
     S   sync; answered by 0 when everything written before is durable, else by the errno
 
 It exits when the node closes its end of the socket or dies. Its last argument is the path of

@@ -67,7 +67,10 @@ def starts_paused(incarnation: str) -> bool:
 
 
 def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[int, str] | None:
-    """Returns a folder's first index and incarnation, if it is an unused restore of this backup."""
+    """Returns the first index and incarnation of a folder restored from this backup.
+
+    Returns None unless the folder was restored for this node and no node has started on it since.
+    """
     try:
         with reading(data_dir) as identity:
             found = identity.get("node_id"), identity.get("backup"), identity.get("starts")

@@ -196,7 +196,7 @@ class DataDir:
         self._keep()
 
     def mark_refused(self, reason: str) -> None:
-        """Refuses later starts on this folder until `forget_refusal`. Raises OSError."""
+        """Marks the folder so that no node starts on it until `forget_refusal`. Raises OSError."""
         self._keep(refused=reason)
 
     def end_rejoin(self) -> None:
@@ -209,7 +209,7 @@ class DataDir:
             self._keep(format=2)
 
     def mark_removed(self) -> None:
-        """Refuses every later start on this folder. Raises OSError."""
+        """Marks the folder so that no node ever starts on it again. Raises OSError."""
         self._keep(format=2, removed=True)
 
     def expect_journal(self) -> None:
@@ -376,8 +376,8 @@ def _identify(
         )
     known = found.get("members") or members
     if members and members != known:
-        # Two lists of founders can have disjoint majorities, so one could elect a leader that lacks
-        # entries which the other committed.
+        # The list of founders must not change. A majority of the new list might share no node with
+        # a majority of the old one, and could elect a leader that lacks committed entries.
         raise WrongDataDir(
             f"data folder {path} belongs to a cluster of the nodes {', '.join(known)}, but the"
             f" configuration has {', '.join(members)}: restore the previous list; to change it,"
@@ -417,7 +417,8 @@ def _checksum(line: bytes) -> bytes:
     """Returns the line's CRC-32 as 32 whitespace characters: a space for 0 and a tab for 1.
 
     The checksum is not a JSON key, because older releases copy unknown keys when they rewrite a
-    file, which would leave a wrong checksum after a downgrade. They drop trailing whitespace.
+    file, which would leave a wrong checksum after a downgrade. Trailing whitespace is safe, because
+    those releases drop it when they rewrite the file.
     """
     return f"{zlib.crc32(line):032b}".replace("0", " ").replace("1", "\t").encode()
 

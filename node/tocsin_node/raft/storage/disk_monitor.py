@@ -67,7 +67,8 @@ class DiskMonitor:
                 self._file_thread, self._sync_watermark
             )
         if self._journal.blocked:
-            # A write has failed for lack of space, whatever the file system reports as free.
+            # A write has failed for lack of space. Allocate nothing, even if the file system
+            # reports free space.
             return
         try:
             self._reserve.check()

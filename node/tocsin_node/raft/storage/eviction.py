@@ -12,7 +12,8 @@ from collections.abc import Iterator
 import msgspec
 
 RECORD_BYTES_MIN = 1024  # smaller records stay in memory, as a disk read would cost more
-RESIDENT_BYTES = 1024 * 1024  # this much of the newest records stays, for lagging followers
+# This many bytes of the newest queued records stay in memory, for followers that lag.
+RESIDENT_BYTES = 1024 * 1024
 
 
 class Location(msgspec.Struct, frozen=True, gc=False):
@@ -25,14 +26,18 @@ class Location(msgspec.Struct, frozen=True, gc=False):
 
 
 class EvictionQueue:
-    """The written entries whose payloads are still in memory, in log order."""
+    """The entries whose payloads may be evicted from memory later, in log order."""
 
     def __init__(self) -> None:
         self._queue: deque[tuple[int, Location]] = deque()
         self._bytes = 0
 
     def add(self, index: int, location: Location) -> None:
-        """Queues a written entry. It replaces any entries from the same index on."""
+        """Records that an entry was written, and queues it unless it is below `RECORD_BYTES_MIN`.
+
+        In either case, queued entries at this index or later are dropped, because the log has been
+        truncated there.
+        """
         while self._queue and self._queue[-1][0] >= index:
             self._bytes -= self._queue.pop()[1].size_bytes
         if location.size_bytes >= RECORD_BYTES_MIN:
@@ -40,7 +45,10 @@ class EvictionQueue:
             self._bytes += location.size_bytes
 
     def take_before(self, index: int) -> Iterator[tuple[int, Location]]:
-        """Removes and yields the oldest entries below an index, down to `RESIDENT_BYTES`."""
+        """Removes and yields the oldest entries below `index`, for the caller to evict.
+
+        It stops once the queued records total `RESIDENT_BYTES` or less.
+        """
         while self._bytes > RESIDENT_BYTES and self._queue[0][0] < index:
             self._bytes -= self._queue[0][1].size_bytes
             yield self._queue.popleft()

@@ -162,7 +162,10 @@ class Journal:
 
     @property
     def readable_after(self) -> int:
-        """The index after which entries are readable: the base, or the last failed disk read."""
+        """The index after which all entries can be read.
+
+        It is `first_index`, or the highest index that could not be read from disk if that is later.
+        """
         return max(self.first_index, self._unreadable_index)
 
     @property
@@ -350,7 +353,8 @@ class Journal:
         entries: list[LogEntry] = []
         size = 0
         for position in range(start, min(stop, start + SLICE_ENTRIES_MAX)):
-            # Return at least two, because PySyncObj uses a slice to test for a second entry.
+            # Apply the size limit only after two entries, because PySyncObj takes a slice to test
+            # whether a second entry exists.
             if len(entries) >= 2 and size >= SLICE_BYTES_MAX:
                 break
             entries.append(self._entry(position))
@@ -495,7 +499,7 @@ class Journal:
             self.watermark.sync()
 
     def _advance_watermark(self) -> bool:
-        """Moves the watermark to the end of the file; returns whether it entered a new segment."""
+        """Moves the watermark to the last record; returns whether that is in a new segment."""
         number, _, allocated = self.watermark.value
         is_new = number != self._segments[-1].number
         if is_new or self.watermark.fd < 0:
@@ -622,10 +626,11 @@ class Journal:
                 for path in self.replace(snapshot):
                     self._disk.remove(path)
             elif self._entries[0][2] == fmt.UNKNOWN_TERM:
-                # Recovery replayed a truncation into deleted segments, so the base has no known
-                # term. Compacting to the snapshot gives it one. `compact` forgets the segments that
-                # it returns, so delete them here: otherwise they would outlive the segments after
-                # them, and a later start would find a gap.
+                # The log was truncated to a point in a segment that has since been deleted, so
+                # recovery could not find the term of the log's base. Compacting makes the
+                # snapshot's entry, whose term is known, the base. The journal no longer tracks the
+                # segments that `compact` returns, so delete them here. Otherwise they would outlive
+                # later segments, and a later start would find a gap.
                 for path in self.compact(snapshot.at):
                     self._disk.remove(path)
         else:
@@ -648,7 +653,8 @@ class Journal:
             self._disk.truncate(self._fd, self._size)
             self._allocated = max(self._segment_bytes, self._size)
             self._disk.allocate(self._fd, self._allocated)
-        # These records may be only in the page cache, and the node is about to acknowledge them.
+        # Sync the records that were just read. After a crash of the process they may be only in the
+        # page cache, and the node is about to acknowledge them.
         self._disk.sync(self._fd)
         self._disk.sync_folder(self._folder)
         if self._syncer is not None:

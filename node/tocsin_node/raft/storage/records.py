@@ -29,7 +29,9 @@ HEADER = struct.Struct("<IIIBBQQH")
 SEGMENT = struct.Struct("<IQIQBQQ")
 _MARK = 0xC51A
 _MARK_BYTES = struct.pack("<H", _MARK)
-_MARK_OFFSET = 30  # the mark is last, so a sector with the end of a header is never all zero
+# The marker ends the header, so the disk sector that holds the end of a written header is never all
+# zero. `is_torn` takes an all-zero sector as one that was never written.
+_MARK_OFFSET = 30
 GROUP_START = 1
 _SECTOR_BYTES = 512
 

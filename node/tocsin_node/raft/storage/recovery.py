@@ -50,12 +50,13 @@ class Recovery:
             self._load_segment(self.folder / name, last=name == names[-1])
 
     def check_start(self, snapshot: Base | None) -> None:
-        """Raises JournalDamaged if entries before the log's first are missing from the snapshot."""
+        """Raises JournalDamaged if there is a gap between the snapshot and the log's start."""
         if not self.segments:
             return
         number, index = self.segments[0]
         path = self.folder / fmt.segment_name(number)
-        # After an install or a restore, the log starts at a snapshot whatever segments remain.
+        # After a snapshot install or a restore, the log starts at that snapshot, even if older
+        # segment files are still on disk.
         index = max(index, self.entries[0][1])
         if snapshot is None and (number != 1 or self.entries[0][2] != 0):
             entries = f"entries up to {index}"
@@ -140,8 +141,8 @@ class Recovery:
                 0,
                 f"the segment before it holds {self.size} bytes of records, not {head.used_before}",
             )
-        # If a truncation reached into deleted segments, the base's term is unknown. This segment's
-        # header has that term if no entry was added in between.
+        # If the log was truncated to a point in a deleted segment, the term of the log's base is
+        # unknown. If no entry has been added since, this segment's header supplies that term.
         lacks_term = [entry[1:] for entry in self.entries[:2]] == [
             (head.written.at, fmt.UNKNOWN_TERM)
         ]
@@ -174,8 +175,9 @@ class Recovery:
         if index > self.entries[0][1]:
             del self.entries[index - self.entries[0][1] :]
         else:
-            # The truncation reaches into deleted segments. A snapshot covers that range, and the
-            # replacement entries follow.
+            # The log was truncated to a point in a segment that has since been deleted, so restart
+            # it there with an unknown term. A snapshot covers the deleted range, and the next
+            # records hold the replacement entries.
             self.entries[:] = [(fmt.PLACEHOLDER, index - 1, fmt.UNKNOWN_TERM)]
 
 

@@ -26,7 +26,8 @@ from tocsin_node.raft.errors import RaftError, SnapshotDamaged, SnapshotFailed, 
 from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
 from tocsin_node.raft.storage.records import Base
 
-FORMAT_VERSION = 2  # adds the configuration; a file without one is written in format 1
+# Format 2 adds the member list to the header. A snapshot without one is written in format 1.
+FORMAT_VERSION = 2
 KEPT = 2
 DIGEST_BYTES = 32
 
@@ -246,7 +247,10 @@ class SnapshotStore:
         return self._name(incoming.path, found)
 
     def forget(self, keep: list[Snapshot]) -> None:
-        """Removes the snapshots not in `keep`, except newer ones, which have arrived since."""
+        """Deletes the snapshot files that are not in `keep`.
+
+        A file newer than all of `keep` stays, because it was created after the caller chose them.
+        """
         kept = {snapshot.path.name for snapshot in keep}
         for name in self._disk.names(self._folder):
             if name.endswith(".snap") and name not in kept and name < max(kept, default=""):
