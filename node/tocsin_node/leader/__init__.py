@@ -1,7 +1,7 @@
 """The loops that run only on the leader. They propose commands and never change state directly.
 
 - leases: tracks lease deadlines and renewals, and confirms leadership
-- dispatch: tracks worker sessions and their credit, and assigns runs
+- dispatch: tracks worker sessions and their free slots, and assigns runs
 - ticker: fires due jobs
 
 `start(term)` is called when the node becomes leader, and `stop()` when it steps down. Leases start

@@ -1,6 +1,7 @@
-"""Reports the leader's alarms to the log, where they become events for subscriptions.
+"""Writes the leader's alarms to the Raft log, where they become events for subscriptions.
 
-Alarms are compared by kind and number, because a text can contain a changing measurement.
+Only a change in the number of alarms of a kind is reported. Their texts are not compared, because a
+text can contain a changing measurement.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 LOOK_MS = 5_000
-# an alarm change is reported only if it lasts this long, so a node's restart is not
+# A change is reported only once it has lasted this long, so restarting a node causes no event.
 LASTS_MS = 30_000
 TEXT_CHARS_MAX = 1_024
 

@@ -29,7 +29,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 # Most jobs in one piece of a bulk operation. Applying a piece blocks the event loop.
 PIECE_MAX = 200
 PIECE_DECISIONS_MAX = 1_000  # a piece ends once its steps decide this many occurrences
-SCAN_NAMES = 5_000  # names sorted between two yields to the event loop
+SCAN_NAMES = 5_000  # this many names are sorted before other tasks get to run
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +71,8 @@ class BulkOperations(LeaderLoop):
         self._may_plan_zones = may_plan_zones
         self._walked = 0  # id of the operation that `_names` belongs to
         self._names: Iterator[str] = iter(())
-        self._cursor = ""  # last finished name, until it is recorded in the Raft log
+        # The last name that is done. It is reset to "" once it has been written to the Raft log.
+        self._cursor = ""
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
@@ -79,8 +80,8 @@ class BulkOperations(LeaderLoop):
         self._walked = 0
 
     async def _clean_up(self) -> None:
-        # The ticker clears these alerts too, but this loop may add one after the ticker has
-        # stopped.
+        # Clear the alerts of jobs that could not be planned. The ticker does so too when it stops,
+        # but this loop may have added one since then.
         self._replica.state.alerts.unplannable.clear()
 
     def _on_changes(self, changes: Changes) -> None:
@@ -110,7 +111,7 @@ class BulkOperations(LeaderLoop):
             log.info("wide change %d (%s %s) finished", change.id, change.kind, change.subject)
             return
         await self._process(change, names)
-        self._cursor = names[-1]  # logged together with the next piece
+        self._cursor = names[-1]  # written to the Raft log together with the next piece
 
     async def _next_names(self, change: BulkOperation) -> list[str]:
         """The names of the next piece, in sorted order."""

@@ -21,8 +21,8 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20)
-# An incarnation id with this suffix marks a cluster that gets the defaults. The marker is part of
-# the id because a cluster's first entry must be readable by older members.
+# A cluster whose incarnation id ends in this suffix gets the default limits. This is not a field of
+# its own, because members on older releases must be able to read a cluster's first log entry.
 _GETS_DEFAULTS = "000000b5"
 
 log = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ def limit_warnings(replica: Replica) -> list[str]:
 
 
 class ByteLimitKeeper(LeaderLoop):
-    """Sets the limits once every member supports them, and evicts until outputs fit."""
+    """Stores the limits once all members support them, and evicts run outputs that exceed them."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("byte limits")

@@ -1,8 +1,9 @@
-"""Records changes of the source of cluster time in the Raft log, and logs fitness alarms.
+"""Records in the Raft log where cluster time comes from, and logs alarms about unfit nodes.
 
-The source can change after a term's first entry: a majority of clocks comes to agree, time is set
-forward to follow the majority, or an operator trusts one node. cluster_time.py keeps the time, and
-fitness.py decides what is an alarm.
+A term's first entry names the source of cluster time. This loop records what changes afterwards: a
+majority of the nodes' clocks begins to agree, the time is set forward to match that majority, or an
+operator chooses one node's clock. cluster_time.py keeps the time, and fitness.py decides what is an
+alarm.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ class ClockKeeper(LeaderLoop):
         super().__init__("clock keeper")
         self._replica = replica
         self._fitness = fitness
-        self._logged = ("", "", 0)  # last logged source, trusted node and total step (ms)
+        # What was last written to the Raft log: the source of cluster time, the trusted node, and
+        # how far the time had been set forward in total (ms).
+        self._logged = ("", "", 0)
         self._seen: dict[str, int] = {}  # consecutive passes in which each alarm was active
 
     def _on_start(self) -> None:

@@ -18,24 +18,25 @@ from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.runtime.gathering import GATHER_MS
 
 PRIORITIES = 10
-WAVE_TURN = 50  # jobs that fire from one second's wave before the next wave gets a turn
+# After this many jobs that came due in one second have fired, those of another second get a turn.
+WAVE_TURN = 50
 # If more jittered jobs than this are due in one second, they are "gathered": they fire in batches,
 # at multiples of GATHER_MS.
 GATHER_ABOVE = 200
 
 
 class _Wave:
-    """The jobs due in one second, in one FIFO ("lane") for each namespace and priority."""
+    """The jobs due in one second. Each namespace and priority has its own FIFO, called a lane."""
 
     __slots__ = ("_first", "_lanes", "_top", "_turns", "count")
 
     def __init__(self) -> None:
         self.count = 0
         self._lanes: dict[str, dict[int, deque[str]]] = {}  # by namespace and priority
-        # The lanes of each namespace that has not fired a job yet. These namespaces go first.
+        # For each namespace that has not fired a job yet, its FIFOs by priority. These go first.
         self._first: deque[dict[int, deque[str]]] = deque()
         self._turns: list[deque[deque[str]]] = [deque() for _ in range(PRIORITIES)]
-        self._top = 0  # the highest priority that may still have a lane in `_turns`
+        self._top = 0  # no priority above this one has jobs left in `_turns`
 
     def add(self, name: str, namespace: str, priority: int) -> None:
         lanes = self._lanes.get(namespace)
@@ -43,7 +44,7 @@ class _Wave:
             lanes = self._lanes[namespace] = {}
             self._first.append(lanes)
         lane = lanes.get(priority)
-        if not lane:  # an empty lane may be gone from `_turns`, so start a new one
+        if not lane:  # an emptied FIFO may have been dropped from `_turns`, so start a new one
             lane = lanes[priority] = deque()
             self._turns[priority].append(lane)
             self._top = max(self._top, priority)
@@ -79,12 +80,12 @@ class FiringOrder:
 
     def __init__(self, priority_of: Callable[[str, int], int]) -> None:
         self._priority_of = priority_of
-        self._waves: dict[int, _Wave] = {}  # by second; none is empty
-        self._future: list[int] = []  # heap of the seconds whose waves have not begun
-        self._rotation: deque[int] = deque()  # seconds whose waves have begun
+        self._waves: dict[int, _Wave] = {}  # the jobs due in each second; never an empty group
+        self._future: list[int] = []  # heap of the keys of `_waves` that are not due yet
+        self._rotation: deque[int] = deque()  # the keys of `_waves` that are due, in turn order
         self._turn_left = WAVE_TURN
         # Jobs that are due between whole seconds, as a heap of (due time, name, namespace,
-        # priority). Each joins a wave when it is due.
+        # priority). Each moves to `_waves` when it is due.
         self._jittered: list[tuple[int, str, str, int]] = []
         # How many jobs were added to `_jittered` for each second, including those already taken
         # out.
@@ -95,7 +96,7 @@ class FiringOrder:
         return sum(self._waves[second].count for second in self._rotation)
 
     def add(self, jobs: Iterable[Job], now_ms: int) -> None:
-        """Adds jobs that have a due time. Overdue ones join the wave of the current second."""
+        """Adds jobs that have a due time. Overdue ones count as due in the current second."""
         priority_of, counts = self._priority_of, self._jittered_counts
         for job in jobs:
             name, due_ms = job.name, job.due_time_ms or 0

@@ -53,7 +53,8 @@ class Hosts(LeaderLoop):
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
         super().__init__("hosts")
         self._replica, self._sessions = replica, sessions
-        self._unseen: dict[tuple[str, str], int] = {}  # when each host was first seen offline
+        # by queue and host, when it was first seen offline
+        self._unseen: dict[tuple[str, str], int] = {}
         self._begun_ms = 0  # time of this term's first pass
         self.next_ms: int | None = None
         sessions.on_hosts = self._wake.set
@@ -103,7 +104,7 @@ class Hosts(LeaderLoop):
             session.stream.redirect()
 
     def _check_sessions(self) -> None:
-        """Makes a worker reconnect, and so rejoin, unless the roster lists its host as present."""
+        """Disconnects workers whose host is not present in the roster. Reconnecting adds it."""
         roster = self._replica.state.roster.hosts
         for key, sessions in list(self._sessions.by_host.items()):
             host = roster.get(key)
@@ -151,7 +152,8 @@ class Hosts(LeaderLoop):
             for run, end in self._ends(key[1], lane):
                 ends[run.name.rpartition("@")[0], end].append(run.name)
                 count += 1
-                break  # recheck the others after this one has ended
+                # End one child per job and host at a time. A later pass checks the others again.
+                break
             if count >= BATCH_MAX:
                 break
             await time_slice.pause_if_expired()
@@ -169,7 +171,7 @@ class Hosts(LeaderLoop):
         queued = []  # the scheduled runs that are due and have never started
         for run in lane:
             if holds.is_held(self._replica.state, run):
-                continue  # the overlap policy applies to it after the resume
+                continue  # a pause holds this run; the overlap policy applies after the resume
             if hosts.is_on_schedule(run) and run.state is RunState.PENDING and not run.last_token:
                 if run.ready_time_ms <= now_ms:
                     queued.append(run)
@@ -203,7 +205,7 @@ class Hosts(LeaderLoop):
         is_early = self._replica.clock.now_ms() < self._begun_ms + GRACE_MS
         if is_early or key not in self._sessions.by_host or self._is_served(name, run):
             return None
-        return run.ready_time_ms  # its workers lack the handler
+        return run.ready_time_ms  # the host is connected, but none of its workers can take the run
 
 
 def _overlap_ends(state: State, lane: list[Run], queued: list[Run]) -> Iterator[tuple[Run, _End]]:

@@ -146,7 +146,8 @@ class Leadership:
                 await self._found_shard()
                 if any(starts_paused(each.incarnation) for each in self._begin_incarnation()):
                     await pause_queues(self._replica)
-                # Use one entry, so that nothing from an older incarnation enters the new term.
+                # Begin the incarnation and the term in one log entry, so that the new term never
+                # has state from an older incarnation.
                 await self._replica.execute_many(
                     [*self._begin_incarnation(), self._begin_term(term)], reserved=True
                 )
@@ -173,8 +174,8 @@ class Leadership:
     async def _found_shard(self) -> None:
         """Records a new shard's id before it serves requests.
 
-        It can enable the schema directly, because the home shard has checked that the members
-        support it.
+        The command schema that this needs is enabled without asking the members, because the home
+        shard has already checked that they support it.
         """
         config = self._replica.config
         if config.shard_id != self._replica.state.sharding.shard_id:

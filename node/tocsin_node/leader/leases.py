@@ -45,7 +45,9 @@ STALL_MS = 500  # a longer gap between clock readings is a freeze, and counts as
 PULSE_MS = 250  # longest sleep while leases exist, so that a longer gap means a freeze
 CONFIRM_TIMEOUT_S = 2.0  # for one round of leadership confirmation
 CHECKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
-USED_STEPS = 6  # a silent lease's elapsed time is logged in this many steps per duration
+# While a lease is not renewed, the time that it has used up is written to the Raft log in steps. A
+# full lease duration has this many steps.
+USED_STEPS = 6
 USED_STEP_MS_MIN = 1_500  # shortest step; longer than the 1 s between a live worker's heartbeats
 USED_STEP_MS_MAX = 5_000  # longest step; a leader change forgets at most this much elapsed time
 
@@ -62,9 +64,9 @@ class _Live:
     renewed_ms: int  # last renewal; elapsed time counts from here
     deadline_ms: int
     renewable_until_ms: int
-    check_ms: int  # time of its next check; other agenda entries for it are stale
+    check_ms: int  # time of its next check; `_Agenda` entries for other times are stale
     confirmed: bool
-    used_ms: int  # elapsed time that has been logged or proposed
+    used_ms: int  # time since the last renewal, as last proposed to the Raft log
     cancel_seen: bool = False
     ending: bool = False  # its end may have been proposed, so renewals are refused
 
@@ -73,8 +75,8 @@ class _Live:
 class _Grant:
     """The shared deadline of the leases granted by one log entry, on the `LeaseTime` clock."""
 
-    # Acknowledgement deadline. Leases that are not in `_live` are listed in the agenda under this
-    # time, so it must not change.
+    # When workers must have acknowledged these leases. It must not change, because it is the key
+    # under which `_Agenda` lists those that are not in `Leases._live`.
     confirm_until_ms: int
     keep_until_ms: int  # the latest deadline of any of its unconfirmed leases
     received_ms: dict[str, int] = field(default_factory=dict)  # acknowledgements, by instance id
@@ -146,7 +148,9 @@ class Leases(LeaderLoop):
         self._time = LeaseTime(replica.clock)
         self._no_expiry_until_ms = 0  # nothing expires before this instant of lease time
         self._live: dict[str, _Live] = {}  # individually tracked leases, by run
-        self._granted: dict[int, _Grant] = {}  # recent grants by token, until checked
+        # By fencing token, the shared deadline of recently granted leases. An entry is removed once
+        # all its leases have ended or are in `_live`.
+        self._granted: dict[int, _Grant] = {}
         # By instance id, when a frame was last read. Updated only while `_granted` has entries.
         self._heard_ms: dict[str, int] = {}
         self._inherited: dict[str, int] = {}  # token by run, for leases of earlier terms
@@ -205,7 +209,10 @@ class Leases(LeaderLoop):
         return self._adopt(name)
 
     def _adopt(self, name: str) -> _Live:
-        """Tracks a lease with an unknown history as confirmed, since its attempt may have begun."""
+        """Starts to track a lease whose grant this leader did not see.
+
+        Its attempt may have begun, so the lease counts as acknowledged by its worker.
+        """
         self._advance()
         run = self._replica.state.runs[name]
         assert run.lease is not None, f"{name} is leased without a lease"
@@ -236,7 +243,7 @@ class Leases(LeaderLoop):
         """Whether a lease is past its deadline or is not being tracked. Changes nothing."""
         live, token = self._live.get(run), self._replica.state.leases[run]
         if not self._agenda:
-            return True  # lease time does not advance while the agenda is empty
+            return True  # no check is scheduled for any lease, so this one would never expire
         if live is not None and live.token == token:
             return self._time.now_ms > live.renewed_ms + live.duration_ms
         grant = self._granted.get(token)
@@ -424,14 +431,14 @@ class Leases(LeaderLoop):
         await self._wake.wait(self._sleep_ms())
 
     def _check_leases(self, at_ms: int, names: Sequence[str]) -> None:
-        """Ends overdue leases, and logs the elapsed time of those that missed heartbeats."""
+        """Ends overdue leases, and records in the Raft log how long others have gone unrenewed."""
         ends: list[Expire | Release] = []
         silent: list[LeaseUsed] = []
         # Most of these leases have already ended.
         for name in filter(self._replica.state.leases.__contains__, names):
             live = self._find(name)
             if live is None or live.check_ms != at_ms or live.ending:
-                continue  # the lease has ended, or this agenda entry is stale
+                continue  # the lease has ended, or its check was moved to another time
             if (end := self._overdue(name, live)) is not None:
                 ends.append(end)
                 continue
@@ -464,7 +471,7 @@ class Leases(LeaderLoop):
         return Release(name, live.token, why)
 
     def _is_unread(self, live: _Live) -> bool:
-        """Whether the acknowledgement may be among unread frames. If so, extends the deadline."""
+        """Extends the deadline if the worker's acknowledgement may be unread; returns if it did."""
         now_ms, grant = self._time.now_ms, self._granted.get(live.token)
         until_ms = self._heard_ms.get(live.instance_id, 0) + UNREAD_MS
         if live.confirmed or grant is None or until_ms <= now_ms:
@@ -476,7 +483,7 @@ class Leases(LeaderLoop):
         return True
 
     def _elapsed_to_log(self, name: str, live: _Live) -> LeaseUsed | None:
-        """The command that logs a silent lease's elapsed time, if it has grown by another step."""
+        """The command that records how long a lease has not been renewed; None if too soon."""
         step_ms = _used_step_ms(live.duration_ms)
         used_ms = (self._time.now_ms - live.renewed_ms) // step_ms * step_ms
         if not live.confirmed or not live.used_ms < used_ms < live.duration_ms:
@@ -488,7 +495,8 @@ class Leases(LeaderLoop):
         next_ms = self._agenda.next_ms()
         if next_ms is None:
             return None
-        # After a freeze, even overdue leases wait until `_no_expiry_until_ms`.
+        # After this process was frozen, even overdue leases wait until `_no_expiry_until_ms`, so
+        # that heartbeats that arrived meanwhile are read first.
         return max(1, min(max(next_ms, self._no_expiry_until_ms) - self._time.now_ms, PULSE_MS))
 
     # -- bookkeeping -------------------------------------------------------------------------------
@@ -508,7 +516,7 @@ class Leases(LeaderLoop):
             deadline_ms = self._time.now_ms + UNCONFIRMED_MS
             self._granted[token] = _Grant(deadline_ms, deadline_ms)
             if self._agenda.next_ms() is None:
-                self._wake.set()  # with an empty agenda the loop sleeps indefinitely
+                self._wake.set()  # with no check scheduled, the loop sleeps until it is woken
             self._agenda.add(deadline_ms, names)
         if self._live:
             for name in changes.over:
@@ -564,9 +572,9 @@ class Leases(LeaderLoop):
             live.renewable_until_ms = min(live.renewable_until_ms, until_ms)
 
     def _schedule_check(self, run: str, live: _Live) -> None:
-        """Schedules the next check: at the deadline or the next step of elapsed time, if sooner.
+        """Schedules a lease's next check: at its deadline, or when elapsed time is next logged.
 
-        A renewal does not reschedule the check. When it comes due, it schedules the next one.
+        A renewal does not move a scheduled check. Each check schedules the next one.
         """
         step_ms = _used_step_ms(live.duration_ms)
         steps = (self._time.now_ms - live.renewed_ms) // step_ms + 1

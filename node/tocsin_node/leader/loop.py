@@ -12,7 +12,8 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.tasks import spawn
 
-# Longest sleep until a cluster time. That time can be set forward, which timers do not notice.
+# The longest that a loop sleeps while it waits for a given cluster time. Cluster time can be set
+# forward, which asyncio's timers do not notice.
 SLEEP_MS_MAX = 2_000
 RETRY_MS = 200  # delay after a proposal fails or its outcome is unknown
 AFTER_BUG_MS = 1_000

@@ -24,7 +24,8 @@ STEP_RUNS = 250  # runs released or failed by one log entry
 # Most groups of runs, each with the same needed times, that one entry releases. Each group is
 # checked against the runs of its upstream jobs.
 STEP_GROUPS = 50
-REST_FACTOR = 4  # after a check that found nothing, sleep this many times its duration
+# After a check that released or failed no run, sleep this many times as long as the check took.
+REST_FACTOR = 4
 
 
 class Needs(LeaderLoop):

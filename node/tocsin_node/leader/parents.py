@@ -19,12 +19,14 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-COMMAND_COST = 5  # each command counts as this many children towards a batch's size
+# A batch is limited by the number of child runs that it affects. Each command adds this much more.
+COMMAND_COST = 5
 
 STARTS_MAX = parents.STEP // COMMAND_COST  # most parents that one batch can start
 
-# The key of a group of waiting parents: their job's version, and the log index of the job's pause
-# if that pause does not hold them back (otherwise 0).
+# Waiting parent runs are grouped by what can keep them from starting: (job version, pause). The
+# second value is 0, unless the job's pause holds back other runs but not these. It is then the log
+# index of that pause.
 _Group = tuple[int, int]
 _Item = tuple[int, int, str]  # a time, a sequence number and a run
 
@@ -69,7 +71,8 @@ class Parents(LeaderLoop):
         super().__init__("parents")
         self._replica = replica
         self._inherited: Iterator[str] | None = None
-        self._stepping: dict[str, None] = {}  # started parents that may have steps left
+        # started parents that may have children to create or cancel
+        self._stepping: dict[str, None] = {}
         self._waiting = _Waiting()
         self._due: dict[str, int] = {}  # by job, when its next waiting parent is due
         self._changed: dict[str, None] = {}  # jobs whose waiting parents must be checked
@@ -168,7 +171,8 @@ class Parents(LeaderLoop):
                 continue
             size = parents.step_size(state, run)
             if size or not (run.cancel_requested or family.created == family.count):
-                # Keep it, even if there is no room for its next step yet.
+                # The parent has work left, so check it again later, even if a limit blocks that
+                # work now.
                 self._stepping[name] = None
             yield (name, size) if size else None
 

@@ -41,10 +41,10 @@ def pause_commands(state: State, queues: Iterable[str]) -> Iterator[PauseGate]:
 
 
 def _note(gate: ScopeLimits | None) -> str:
-    """The note of the restore's pause, or "" if the queue is already paused with no end time.
+    """The note with which to pause a queue; "" if it is already paused with no end time.
 
-    A pause with an end time is replaced, or its runs would start without a review. The note
-    records it, and `tocsin cluster resume` reads it from there to put it back.
+    A pause with an end time is replaced, or its runs would start without a review. The new note
+    then contains the old end time and note, from which `tocsin cluster resume` restores that pause.
     """
     if gate is None or not gate.paused:
         return PAUSE_NOTE

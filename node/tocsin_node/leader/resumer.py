@@ -1,7 +1,7 @@
-"""Tells the other leader loops about a namespace again when a move no longer stops it.
+"""Makes the other leader loops reload a namespace after a move between shards has halted it.
 
-While a move between shards stops ("halts") a namespace, those loops drop its jobs and runs from
-their own indexes.
+While a move stops ("halts") a namespace, those loops drop its jobs and runs from their own indexes.
+They need them again once the halt ends.
 """
 
 from __future__ import annotations

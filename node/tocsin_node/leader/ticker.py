@@ -35,11 +35,13 @@ from tocsin_node.replica import Changes, Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 250  # most decisions per batch; applying one blocks every node's event loop
-BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
+# Most batches that are proposed but not yet applied. Several may end up in one log entry, and
+# applying a large entry delays reads.
+BATCHES_IN_FLIGHT_MAX = 6
 # How far ahead jobs are read. It leaves time to sort a million jobs that are due at once.
 READ_AHEAD_MS = 10_000
 READ_STEP = 500  # jobs read between two checks of the time slice
-SKIPS_MAX = 500  # outdated names and unplannable jobs that one pass goes through
+SKIPS_MAX = 500  # a pass ends after skipping this many jobs that are not due or cannot be planned
 NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
 REPLANS_MAX = 500  # planning retries per pass, so that they do not delay other jobs
@@ -83,7 +85,8 @@ class Ticker(LeaderLoop):
         self._replan_ms: dict[str, int] = {}
         self._tzdata_warned = False  # the warning about old tzdata was logged in this term
         self._full = False  # the cluster's limit of pending runs is reached
-        self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
+        # counts fired or replanned jobs, to tell a busy ticker from a stuck one
+        self.fired_count = 0
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
 
@@ -152,7 +155,8 @@ class Ticker(LeaderLoop):
         try:
             steps = await self._next_steps(min(room, free * BATCH_MAX))
         except Exception:
-            self._forget_order()  # the failed pass may have popped names without planning them
+            # the failed pass may have taken jobs from the order without planning them
+            self._forget_order()
             raise
         for batch in _batches(steps):
             self._tasks.spawn(self._propose(batch), "proposing scheduled runs")
@@ -196,7 +200,9 @@ class Ticker(LeaderLoop):
             self._horizon_ms, self._read_began_ms = horizon_ms, now_ms
         time_slice = TimeSlice(self._replica.clock)
         for jobs in self._reading:
-            self._order.add(jobs, self._read_began_ms)  # all overdue jobs form one wave
+            # Pass the same time for the whole read, so that all overdue jobs are ordered as one
+            # group.
+            self._order.add(jobs, self._read_began_ms)
             if time_slice.expired():
                 return
         self._reading, self._read_ms = None, self._horizon_ms
@@ -224,7 +230,9 @@ class Ticker(LeaderLoop):
                 or (left_alone and left_alone.get(name) is job)
                 or (moves.halted and moves.halts(name))
             ):
-                skipped += 1  # requeued when it changes, resumes, is retried or its proposal ends
+                # The job is queued again when it changes, is resumed, is due for a planning retry,
+                # or when its proposal ends.
+                skipped += 1
                 continue
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:

@@ -43,7 +43,8 @@ class TimerLoop(LeaderLoop):
     async def _pass(self) -> None:
         clock, timers = self._replica.clock, self._replica.state.timers
         time_slice = TimeSlice(clock)
-        # Records that are stuck stay first in the heap, and must not hide the others.
+        # Timers that the last pass could not act on stay first in the heap. Fetch that many more,
+        # so that they do not hide the others.
         due = timers.due(clock.now_ms(), BATCH_MAX + self._stuck) if clock.is_known else []
         batch: list[tuple[Timed, Command]] = []
         for record in due:

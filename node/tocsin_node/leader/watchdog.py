@@ -96,7 +96,8 @@ class Watchdog(LeaderLoop):
     async def _pass(self) -> None:
         """Raises the alerts that are due, or sleeps until the next one."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        # Late jobs of a moving namespace stay first in the heap, and must not hide the others.
+        # Late jobs of a moving namespace cannot get an alert, so they stay first in the heap. Fetch
+        # that many more, so that they do not hide the others.
         found = state.alerts.late_jobs(now_ms, BATCH_MAX + self._halted_count)
         late = [job for job in found if not state.moves.halts(job.name)]
         self._halted_count = len(found) - len(late)

@@ -1,8 +1,10 @@
 """Tells workers that serve several shards whether runs wait for them in this one.
 
-A worker has a "backlog" while runs that it could take are ready. That is reported at once. The end
-of a backlog is reported only to a worker that offers free slots, so a backlog that comes and goes
-does not cost a frame for every worker each time.
+A worker has a "backlog" while runs that it could take are ready. The start of a backlog is reported
+at once. Its end is reported only to a worker that has free slots, so a backlog that comes and goes
+does not cause a message to every worker each time.
+
+Sessions are grouped by `Offer`: the queues, handlers and features that their workers support.
 """
 
 from __future__ import annotations
@@ -30,8 +32,10 @@ class Backlogs:
     def __init__(self, wake: Callable[[], None]) -> None:
         self.is_used = False
         self._wake = wake
-        self._without: dict[Offer, dict[Session, None]] = {}  # the sessions without a backlog
-        self._offers: dict[Offer, None] = {}  # offers whose backlog may have begun
+        # The sessions that have no backlog, grouped by the queues and handlers they serve
+        # (`Offer`).
+        self._without: dict[Offer, dict[Session, None]] = {}
+        self._offers: dict[Offer, None] = {}  # keys of `_without` for which runs may now be ready
         self._sessions: dict[Session, None] = {}  # sessions whose backlog may have ended
 
     def follow(self, session: Session) -> None:
@@ -53,12 +57,16 @@ class Backlogs:
             table.clear()
 
     def check(self, session: Session) -> None:
-        """Schedules a recheck of a session that was told of a backlog and has gained room."""
+        """Makes `report` check whether the backlog of a session with free slots has ended."""
         self._sessions[session] = None
         self._wake()
 
     def note(self, candidates: Iterable[Offer]) -> None:
-        """Remembers the offers that may have gained runs, before the dispatcher serves them."""
+        """Notes which groups of workers may have new ready runs, for the next `report`.
+
+        Call it before the dispatcher picks runs, because picking removes entries from the
+        candidates.
+        """
         self._offers.update(dict.fromkeys(candidates))
 
     def report(self, ready: ReadyOrder) -> None:
@@ -79,7 +87,9 @@ class Backlogs:
         for session in list(self._sessions):
             assert session.offer is not None, "a detached session was not forgotten"
             if session.granting:
-                continue  # a report would make the worker withdraw credit that is being used
+                # Runs are being granted to this worker. If it heard that its backlog has ended, it
+                # would take back the free slots that those runs are about to use.
+                continue
             if not has_runs(session.offer):
                 session.has_backlog = False
                 session.stream.report_backlog(ready=False)

@@ -25,7 +25,9 @@ class Capacity:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        # Grants in flight by scope. For a job, only grants of runs that allow overlap are counted.
+        # How many proposed grants have yet to be applied, by the queue, namespace, job or
+        # concurrency key ("scope") that they count against. For a job, only runs that allow overlap
+        # are counted.
         self._reserved: dict[Scope, int] = {}
         self._granting: set[str] = set()  # jobs with a grant in flight
         # Heap of (time, scope): when a queue or namespace at its rate limit may start a run again.
@@ -61,7 +63,7 @@ class Capacity:
         return self._refills[0][0] if self._refills else None
 
     def refilled(self, now_ms: int) -> Iterator[Scope]:
-        """Yields the scopes that `room` found at their rate limit and that have a permit now."""
+        """Yields the queues and namespaces that hit their rate limit and may start a run again."""
         while self._refills and self._refills[0][0] <= now_ms:
             _, scope = heappop(self._refills)
             self._refill_times.pop(scope, None)
@@ -87,7 +89,8 @@ class Capacity:
         if job in self._granting and (
             spec.overlap is not _ALLOW or (JOB, job) not in self._reserved
         ):
-            return JOB, job  # this run, or the one in flight, forbids overlap
+            # Another run of this job is being granted, and one of the two runs forbids overlap.
+            return JOB, job
         if job in state.tombstones or (
             own.active and rules.excluded_by(state, state.runs[ticket.run])
         ):
@@ -110,8 +113,10 @@ class Capacity:
         if child.host and (
             rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
         ):
-            # A retry waits in the other scope. In `lanes` it could be stuck behind a pending child
-            # that is itself waiting for the retry.
+            # The child must wait for another child of this job on the same host. Pending children
+            # wait in `lanes`, and children that are being retried wait in `children`. If they
+            # shared a scope, a retry could be queued behind a pending child that is itself waiting
+            # for that retry.
             return lanes if run.state is RunState.PENDING else children
         if state.runs[child.parent].stage.cancel_requested or job in state.tombstones:
             return children
@@ -175,23 +180,33 @@ def key_scope(namespace: str, spec: JobSpec) -> Scope:
 
 @functools.lru_cache(maxsize=1_024)
 def child_scopes(job: str) -> tuple[Scope, Scope]:
-    """The two scopes in which a job's children wait: for `max_parallel`, and for their host."""
+    """The two keys under which a job's blocked child runs wait.
+
+    The first is for children that wait for room under `max_parallel`. The second is for those that
+    wait for another child of the job on the same host.
+    """
     return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
 
 
 def passed_scope(parent: str) -> Scope:
-    """The scope in which children wait for a triggered run that started ahead of their parent.
+    """The key under which child runs wait while a triggered run that overtook their parent runs.
 
-    Each such parent has its own, so that its children do not block those of other parents.
+    Each such parent has its own key, so that its children do not block those of other parents.
     """
     return _KEY, parent + CHILD_MARK
 
 
 def _lane_scope(job: str, features: Features) -> Scope:
-    """The scope that counts grants in flight to a job's children on the host `features[-1]`."""
+    """The key for counting the pending grants of a job's child runs on one host.
+
+    The last item of `features` names that host.
+    """
     return _KEY, job + CHILD_MARK + features[-1]
 
 
 def hold_scope(job: str) -> Scope:
-    """The scope in which the runs of a paused job wait, separately from its triggered runs."""
+    """The key under which runs wait while their job's pause holds them back.
+
+    It differs from the job's usual key, so that they do not block triggered runs that may start.
+    """
     return QUEUE, f"{job}/hold"

@@ -34,12 +34,13 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
-# Limited because batches may share a log entry, and applying a large entry delays reads.
+# Most batches of grants that are proposed but not yet applied. Several batches may end up in one
+# log entry, and applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
 AHEAD_MAX = 50  # most new runs that are granted in the entry that creates them
 REGRANT_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
-# Rejections that are expected even if the run is ready afterwards. In the last two cases, a later
-# entry has created or retried the run.
+# Rejections of a grant that are not logged as errors, even if the run is ready by the time they are
+# handled. For RUN_NOT_FOUND and NOT_READY, a later entry has created or retried the run.
 _TRANSIENT = (
     *HALTED,
     Reason.BLOCKED,
@@ -155,7 +156,8 @@ class Dispatcher(LeaderLoop):
         if self._inherited is not None:
             await time_slice.run(map(self._inherit, self._inherited))
             self._inherited = None
-            # Recheck blocked runs: the end of a lease that was not loaded yet did not unblock them.
+            # A lease may have ended before it was loaded above, in which case the runs that it
+            # blocked were not released. So check all blocked runs again.
             placement.recheck_all()
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
@@ -196,7 +198,9 @@ class Dispatcher(LeaderLoop):
             results = iter(await self._replica.execute_many(_grants(batches)))
             while unsettled:
                 await self._assigning.admit()
-                # Settle and assign without yielding, or the session's slots would look free.
+                # `_settle` stops counting the grants against the worker's free slots, and
+                # `_assign_all` counts them again as sent. An await in between would let those slots
+                # be filled twice.
                 batch = [unsettled.popleft()]
                 self._settle(placement, batch)
                 self._assign_all(batch, results)
@@ -265,10 +269,10 @@ class Dispatcher(LeaderLoop):
             self._assign(batch, islice(answers, len(batch.tickets)))
 
     def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
-        """Sends a session the runs that it was granted and still holds.
+        """Sends a worker the runs that it was granted and still holds.
 
-        A ticket only predicts a run: an edit or a retry may have come between it and the grant.
-        What is sent therefore comes from the run's record.
+        A run may have been edited or retried between being picked and being granted. So what is
+        sent comes from the stored run, and not from the dispatcher's `Ticket` for it.
         """
         session, state = batch.session, self._replica.state
         there = self.sessions.get(session.instance_id) is session
@@ -277,13 +281,13 @@ class Dispatcher(LeaderLoop):
         size_bytes = 0
         for ticket, result in zip(batch.tickets, results, strict=True):
             name = ticket.run
-            if not isinstance(result, Applied):  # faster than testing for `Rejected`
+            if not isinstance(result, Applied):  # means `Rejected`, but this test is faster
                 self._refused(name, result)
                 continue
             run = result.value
             assert isinstance(run, Run), f"a grant gave {run!r}"
             token = run.stage.last_token
-            if state.changed_runs.get(name) is not run:  # a later entry may have changed it
+            if state.changed_runs.get(name) is not run:  # a later entry may have changed the run
                 run = state.runs.get(name)
                 if run is None or run.stage.last_token != token or run.stage.lease is None:
                     continue

@@ -3,8 +3,9 @@
 A worker ignores the fields of an assignment that it does not know, so it lists what it supports in
 `Hello.features`. A run is assigned only to a worker that has every feature that it requires.
 
-A job field that makes runs require a feature needs `Trait.GATE`, because a run that is granted in
-the entry that creates it is not checked.
+If you add a job field that makes runs require a feature, mark it with `Trait.GATE` in
+core/job_traits.py. Otherwise a run may be granted in the log entry that creates it, and that
+shortcut does not check the worker's features.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from tocsin_node.core.model import Run
 Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
-HOST_PREFIX = "host:"  # the node adds such a feature to a session; a worker cannot claim it
+# The feature "host:NAME" means that a worker is on that host. Only the node adds it to a session,
+# and it is ignored in a worker's own list.
+HOST_PREFIX = "host:"
 HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
 
 

@@ -45,14 +45,16 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
 BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
-SESSION_SHARE = 64  # one turn fills 1/64 of a session's free slots, and at least one
-# With this many ready runs there is enough for every worker, so each gets more runs at a time,
-# which needs fewer frames.
+# Workers take turns to get runs. One turn fills 1/64 of a worker's free slots, and at least one.
+SESSION_SHARE = 64
+# This many ready runs count as a backlog. There are then enough for every worker, so each gets more
+# runs per turn, which takes fewer messages.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
-BACKLOG_TURN_RUNS = 20  # minimum runs in a namespace's or session's turn under backlog
-# `pick` gets a longer time slice when there are many workers (1 ms for this many sessions), because
-# their frames take up most of each event loop iteration.
+# under a backlog, a namespace or worker gets this many runs per turn or more
+BACKLOG_TURN_RUNS = 20
+# `pick` may run for 1 ms per this many connected workers before it yields. With many workers, their
+# messages take up most of each event loop iteration, so picking needs a larger share to keep up.
 SESSIONS_PER_MS = 10
 
 
@@ -66,7 +68,7 @@ class Batch:
     size_bytes: int = 0  # total size of the runs' payloads and checkpoints
 
     def count(self, runs: int, size_bytes: int) -> None:
-        """Counts added tickets against the session's room."""
+        """Counts newly added runs against the worker's free slots and its limit of unsent bytes."""
         self.size_bytes += size_bytes
         self.session.granting += runs
         self.session.granting_bytes += size_bytes
@@ -82,22 +84,25 @@ class Placement:
         self._tickets: dict[str, Ticket] = {}  # by run
         self._numbers = itertools.count(1)
         self._delayed: list[tuple[int, Ticket]] = []  # heap of (end of the delay, ticket)
-        # Blocked runs, by the scope that blocks them, in heaps ordered by `Ticket.rank`. Each pool
-        # has its own heap, so that a run without a free worker does not hold up runs for other
-        # workers.
+        # Blocked runs, by the job, concurrency key or other limit that blocks them, in heaps
+        # ordered by `Ticket.rank`. Runs that the same workers can take (a `Pool`) have their own
+        # heap, so that a run without a free worker does not hold up runs for other workers.
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
-        # By job, the scopes in `_blocked` where its children wait for a triggered run that started
-        # ahead of their parent (see `passed_scope`).
+        # For each job, the keys of `_blocked` that `passed_scope` made. They hold child runs that
+        # wait for a triggered run of the job that overtook their parent.
         self._passed: dict[str, dict[Scope, None]] = {}
         self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
-        # Queues and namespaces that were full and may have room again, each with the number of
-        # ready queues that `_reopen` last reopened for it.
+        # Queues and namespaces that were at their limit and may have room again. The value is the
+        # batch size that `_reopen` last used for each, or 0 before its first call.
         self._reopening: dict[Scope, int] = {}
-        # offers whose last search hit the skip or time limit
+        # Groups of workers for which the last `pick` gave up the search for a run, because it ran
+        # out of time or skipped too many outdated items. They go last in the next `pick`.
         self._interrupted: set[Offer] = set()
         self._regrouping = False
         self._caps: dict[str, int] = {}  # priority cap, by namespace
-        self._recapped: set[str] = set()  # namespaces whose tickets have outdated priorities
+        # Namespaces whose priority cap has changed, so that their waiting runs must be sorted
+        # again.
+        self._recapped: set[str] = set()
 
     def place_of(self, run: str) -> Place:
         ticket = self._tickets.get(run)
@@ -118,7 +123,7 @@ class Placement:
     # -- following the state -----------------------------------------------------------------------
 
     def place(self, runs: Iterable[Run], *, not_before_ms: int = 0) -> None:
-        """Gives each waiting run a new ticket, unless its grant is in flight."""
+        """Files each waiting run as ready, delayed or blocked, unless it is being granted."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         tickets, blocker, ready = self._tickets, self.capacity.blocker, list[Ticket]()
         caps = self._caps
@@ -165,7 +170,7 @@ class Placement:
         if ticket.place is READY:
             self.ready.withdraw(ticket)
         ticket.place = NOWHERE
-        self._free(ticket.job, ticket.spec)  # runs behind it may take its place
+        self._free(ticket.job, ticket.spec)  # blocked runs of the same job or key may start instead
 
     def _delay(self, ticket: Ticket, until_ms: int) -> None:
         ticket.place = DELAYED
@@ -270,7 +275,10 @@ class Placement:
             self._freed[scope] = None
 
     def _unblock(self, scope: Scope) -> Iterator[None]:
-        """Makes as many runs of each pool ready as a job or key has room for."""
+        """Makes blocked runs ready, as far as a job or concurrency key has room for them.
+
+        The room is counted separately for each `Pool` (runs that the same workers can take).
+        """
         heaps = self._blocked.get(scope, {})
         for pool, heap in list(heaps.items()):
             admitted = 0
@@ -305,10 +313,12 @@ class Placement:
         return 1 if exclusive else self.capacity.room_for(ticket, scope)
 
     def _reopen(self, scope: Scope) -> None:
-        """Resumes dispatch from as many of a scope's skipped ready queues as it has room for.
+        """Lets dispatch continue for a queue or namespace that was at its limit and has room again.
 
-        Any more would only be skipped again. The workers of the reopened queues may be busy, so the
-        number doubles in each pass that leaves room unused.
+        A namespace's runs are spread over many `ReadyQueue`s, which were set aside while it was
+        full. Only as many as it has room for are put back, as any more would be set aside again.
+        The workers for those may be busy, so the number doubles in each pass that leaves room
+        unused.
         """
         before = self._reopening.pop(scope)
         if room := self.capacity.room(scope):
@@ -361,7 +371,7 @@ class Placement:
     def _fill(
         self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
     ) -> int:
-        """Adds up to `most` of the first runs that an offer serves, and returns their number."""
+        """Adds up to `most` ready runs that the worker can take to its batch; returns how many."""
         ready, taken, size_bytes, resume = self.ready, 0, 0, False
         turn_length, free_bytes = ready.turn_length(turn_runs), batch.session.free_bytes()
         ready.skips_left = SKIPS_MAX
@@ -433,8 +443,9 @@ class Placement:
                 for scope in filter(self.capacity.has_limits, scopes):
                     self.capacity.reserve(scope, 1, batch.reserved)
                 batch.count(1, len(payload))
-                # Under load, a session keeps its turn until this batch has taken half of its free
-                # slots, so that fewer frames are sent.
+                # While small proposals are being batched (see `Gathering`), keep choosing the same
+                # worker until this batch has taken half of its free slots, so that fewer messages
+                # are sent.
                 if not gathers or len(batch.tickets) >= session.free():
                     sessions.end_turn(session)
             if time_slice.expired():
@@ -454,7 +465,10 @@ class Placement:
         return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
 
     def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
-        """The least loaded session that can take a run of `spec`; None if ready runs await it."""
+        """The least loaded session that can take a new run of `spec` at once.
+
+        Returns None if no session has room, or if ready runs may be waiting for the chosen one.
+        """
         ready = self.ready
         offers = ready.pool_of(spec).offers
         free = [(found, offer) for offer in offers if (found := sessions.least_loaded(offer))]
@@ -464,7 +478,7 @@ class Placement:
         return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
 
     def settle(self, batch: Batch) -> None:
-        """Ends the reservations of a batch after its proposal, and places runs that still wait."""
+        """Frees the slots and limits that a finished proposal reserved; requeues ungranted runs."""
         batch.session.granting -= len(batch.tickets)
         batch.session.granting_bytes -= batch.size_bytes
         self.capacity.release(batch.tickets, batch.reserved)

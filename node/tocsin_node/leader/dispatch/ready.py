@@ -3,13 +3,17 @@
 Namespaces of equal priority take turns, whatever their backlog. Within a namespace the earliest due
 time goes first. One priority level is worth `AGING_MS` of waiting, so no run starves.
 
-    Offer       the queues, handlers and features of a worker, shared by all that name the same
-    Pool        the keys served by the same offers and under the same queue limit
-    _Level      one priority of a pool: a heap of its ready queues, by their namespaces' turns
-    ReadyQueue  one namespace of a level: a heap of tickets, by due time
+Runs are indexed in four layers, so that the next run for a worker is found without a scan:
 
-A run is in exactly one ready queue. Each offer has a heap of its levels per priority. Heap keys are
-lower bounds, corrected when they reach the top, and a level notifies its offers when its key falls.
+    Offer       what a worker can take: its queues, handlers and features
+    Pool        the runs that the same offers can take, and that are under the same queue limit
+    _Level      the runs of a pool with one priority: a heap of `ReadyQueue`s, in turn order
+    ReadyQueue  the runs of a level in one namespace: a heap of `Ticket`s, by due time
+
+A run that some worker can take is in exactly one `ReadyQueue`. For each priority, an offer has a
+heap of the levels that it can take runs from. The sort key stored in a heap may be lower than the
+true one, and is corrected when its item reaches the top. It must never be higher, so a level
+notifies its offers when its key falls.
 """
 
 from __future__ import annotations
@@ -29,14 +33,19 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
-SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it yields
-# heaps are rebuilt when withdrawn tickets exceed ready ones by this many
+SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
+# A removed run leaves its ticket in the heaps. They are rebuilt when such tickets outnumber the
+# ready ones by this many.
 GARBAGE_MIN = 10_000
-# When a namespace's turn ends, each of its ready queues must be moved within a heap. Turns are made
-# long enough that this costs about this many moves per dispatched run.
+# Namespaces take turns to have runs dispatched. At the end of a turn, every `ReadyQueue` of that
+# namespace must be moved within its heap. Turns are made long enough that there are only about this
+# many moves per dispatched run.
 CORRECTIONS_PER_RUN = 4
-SEQUENCE_MIN = 8  # heap size from which in-order tickets go to `ReadyQueue.sequence`
-# Turn numbers below this are for each namespace's first turn, so that it precedes all later turns.
+# Once a `ReadyQueue`'s heap is this large, tickets that arrive in order go to its `sequence`
+# instead.
+SEQUENCE_MIN = 8
+# Namespaces are served in the order of their turn numbers. Numbers below this one are reserved for
+# first turns, so a namespace that has not been served yet goes before all that have.
 FIRST_TURNS = 2**24
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
@@ -66,7 +75,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     spec: JobSpec  # the run's definition, possibly without the payload
     priority: int  # the job's priority, limited to the namespace's `max_priority`
     size_bytes: int = 0  # size of the run's payload and checkpoint
-    # The index of its job's runs; None if the run is granted in the entry that creates it.
+    # All runs of this run's job. None if the run is granted in the log entry that creates it.
     job_runs: RunIndex | None = None
     features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
@@ -78,23 +87,30 @@ class Ticket(msgspec.Struct, order=True, gc=False):
 
 @dataclass(slots=True, eq=False)
 class Offer:
+    """The queues, handlers and features of a worker. Workers with the same ones share an offer."""
+
     queues: frozenset[str]
     handlers: frozenset[str]
     features: frozenset[str] = frozenset()
-    # By priority, heaps of (turn, due time, ticket number, item id, level).
+    # The groups of runs (`_Level`) that these workers can take, in one heap for each priority. An
+    # item is (turn number, due time, ticket number, item id, group), taken from the group's first
+    # run.
     heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
-    item_ids: dict[_Level, int] = field(default_factory=dict)  # id of each level's valid heap item
-    # Levels whose first run may have changed. The next search pushes them onto `heaps` again.
+    # The id of each group's current item in `heaps`. Items with another id are outdated.
+    item_ids: dict[_Level, int] = field(default_factory=dict)
+    # Groups whose first run may have changed. The next search pushes them onto `heaps` again.
     notified: dict[_Level, None] = field(default_factory=dict)
 
 
-# Identifies a pool, a group of runs that the same workers can take. It holds the offers that serve
-# the runs, their queue if that has limits, and their `Key` if no offer serves them.
+# Identifies a `Pool` by the workers that can take its runs, their queue if that has limits, and
+# their `Key` if no worker can take them.
 _Signature = tuple[frozenset[Offer], Scope | None, Key | None]
 
 
 @dataclass(slots=True, eq=False)
 class Pool:
+    """The ready runs that the same workers can take, and that are under the same queue limit."""
+
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
     levels: dict[int, _Level] = field(default_factory=dict)
@@ -107,17 +123,20 @@ class Pool:
 
 @dataclass(slots=True, eq=False)
 class _Level:
+    """The runs of one `Pool` that have the same priority."""
+
     priority: int
     limited_queue: Scope | None
-    watchers: list[Offer]  # the offers to notify when this level gets a new first run
+    watchers: list[Offer]  # the workers to notify when a different run becomes the first here
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
-    # Heap of the ready queues, except those that are "parked" because their namespace has no room.
+    # The values of `queues`, as a heap ordered by turn number. One whose namespace is at its limit
+    # is taken out ("parked") until the namespace has room again.
     turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)
 
 
 @dataclass(slots=True, eq=False)
 class _Turn:
-    """The place of a namespace in the rotation of one priority, across all pools."""
+    """A namespace's place in the round-robin among namespaces, for all its runs of one priority."""
 
     namespace: Scope
     number: int
@@ -127,6 +146,8 @@ class _Turn:
 
 
 class ReadyQueue(msgspec.Struct, eq=False):
+    """The runs of one `_Level` that are in the same namespace, ordered by due time."""
+
     level: _Level
     turn: _Turn
     tickets: list[Ticket]  # a heap
@@ -172,7 +193,8 @@ class ReadyOrder:
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
-        # Levels that are skipped because their queue is paused or at a limit, by that queue.
+        # Groups of runs that are skipped because their queue is paused or at a limit, by that
+        # queue.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
         self._numbers = itertools.count(FIRST_TURNS)
@@ -180,7 +202,8 @@ class ReadyOrder:
         self._due_counts: Counter[int] = Counter()  # ready runs by due time
         self._count = 0
         self._garbage = 0  # withdrawn tickets that are still stored
-        # The most ready queues that one namespace has had at one priority since no run was ready.
+        # The largest `_Turn.queue_count` since the last time that no run was ready. It determines
+        # the length of turns; see `CORRECTIONS_PER_RUN`.
         self._widest = 0
         # The priority that the last search chose, and the best `Ticket.rank` of any other priority.
         self._leading = 0, 0
@@ -230,7 +253,7 @@ class ReadyOrder:
         return pool
 
     def regroup(self) -> Iterator[None]:
-        """Moves runs whose offers or queue limits have changed to their new pools, step by step."""
+        """Moves runs to another `Pool` if their workers or queue limits changed, step by step."""
         self.outdated = False
         compact = self._garbage > self._count + GARBAGE_MIN
         dissolved: list[Pool] = []
@@ -347,7 +370,10 @@ class ReadyOrder:
         level.watchers.clear()
 
     def reopen(self, scope: Scope, most: int) -> None:
-        """Stops skipping a queue, or the `most` most urgent ready queues of a namespace."""
+        """Resumes dispatch for a queue or namespace that was skipped because it had no room.
+
+        For a namespace, only its `most` most urgent `ReadyQueue`s are resumed.
+        """
         for level in self._parked_levels.pop(scope, ()):
             self._notify(level)
         parked = self._parked_queues.get(scope, [])
@@ -382,7 +408,9 @@ class ReadyOrder:
         self._leading = priority, rival_rank
         due_by_ms = rival_rank + priority * AGING_MS
         for item in offer.heaps[priority][1:3]:
-            if item[0] == best.turn.number:  # the same namespace, in another pool
+            # The same namespace has runs in another `Pool`. Stop at their due time, so that the
+            # namespace's runs stay in order.
+            if item[0] == best.turn.number:
                 due_by_ms = min(due_by_ms, item[1])
         return best, due_by_ms
 
@@ -403,7 +431,7 @@ class ReadyOrder:
             turn.number, turn.taken = next(self._numbers), 0
 
     def _first_of_offer(self, offer: Offer) -> tuple[ReadyQueue | None, int]:
-        """The first ready queue over all priorities, and the rank of the runner-up."""
+        """The `ReadyQueue` to serve next, and the best `Ticket.rank` of any other priority."""
         while offer.notified:
             level, _ = offer.notified.popitem()
             level.watchers.append(offer)

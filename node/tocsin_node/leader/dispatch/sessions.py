@@ -28,8 +28,9 @@ FRAME_BYTES_MAX = 1024 * 1024  # assignments with more payload bytes are split i
 SUMMARY_EVENT_BYTES = 2_048
 DEFAULTS_BYTES = 16 * 1024  # the most that the defaults of a job's parameters can take
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes gets no runs
-# Most offers (sets of queues, handlers and features) that are kept after their last worker leaves.
-# Keeping one means that a reconnect does not have to regroup the ready runs.
+# Most `Offer`s (sets of queues, handlers and features) that are kept after their last worker
+# leaves. Adding or removing one reorganizes the ready runs, and keeping it spares that work when
+# the worker reconnects.
 UNUSED_OFFERS_MAX = 64
 
 Assigned = tuple[Run, JobSpec, bytes]  # run, definition without its payload, payload
@@ -74,7 +75,8 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
-    # The request to add its host, if the roster was too full to accept it. `host` is then empty.
+    # The command that would add the worker's host to the roster, if the roster was too full to
+    # accept it. `host` is then empty.
     refused_join: JoinHost | None = None
     reads_shards: bool = False  # if False, the worker serves only the shard that it is connected to
     has_backlog: bool = False  # whether its worker was last told that ready runs wait for it
@@ -82,7 +84,7 @@ class Session:
     draining: bool = False
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
     quiet: bool = False  # its heartbeats are overdue, so the worker may be frozen
-    credit: int = 0  # free slots; 0 until the worker sends its first credit
+    credit: int = 0  # free slots as last reported by the worker; 0 until its first report
     granting: int = 0
     granting_bytes: int = 0
     seq: int = 0  # sequence number of the last `Assignments` frame
@@ -179,7 +181,7 @@ class Sessions:
         self.backlogs = Backlogs(wake)
         self._sessions: dict[str, Session] = {}  # by instance id
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
-        self._fleets: dict[Offer, _Fleet] = {}  # by offer; only offers with sessions
+        self._fleets: dict[Offer, _Fleet] = {}  # has no entry for an `Offer` without sessions
         self._turns = itertools.count(1)
         # Reason and deadline, by instance id, until the worker confirms that it is draining.
         self._asked_to_drain: dict[str, tuple[str, int | None]] = {}
@@ -263,7 +265,8 @@ class Sessions:
         """Records how many slots are free after the assignments up to `seen_assign_seq`.
 
         Returns:
-            The tokens whose leases this confirms.
+            The fencing tokens of the leases that count as confirmed, because the worker has now
+                acknowledged all its assignments with those tokens.
         """
         session.credit = slots
         unseen, confirmed = session.unseen, []
@@ -298,7 +301,7 @@ class Sessions:
         self._fleets[session.offer].changed.add(session)
 
     def least_loaded(self, offer: Offer) -> Ranked | None:
-        """The session of an offer that is next to get runs; None if none has room."""
+        """Of the sessions with this `Offer`, the one that gets runs next; None if all are full."""
         fleet = self._fleets.get(offer)
         if fleet is None:
             return None
