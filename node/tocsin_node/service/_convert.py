@@ -97,7 +97,8 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         _watch(proto, stored, stored.watch)
     proto.finished = stored.finished
     if (failure := state.alerts.unplannable.get(stored.name)) is not None:
-        _plan_alert(proto, failure)  # An exclusion note would need the planner, which is failing.
+        # Leave out the exclusion note: computing it needs the planner, which fails for this job.
+        _plan_alert(proto, failure)
     elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
     proto.occurrence_run_count = stored.run_count

@@ -126,8 +126,8 @@ def _reaches(state: State, parent: Parent, watermark: int, start: Cursor) -> boo
         return False
     if state.restored is not None and state.restored.index >= start.end_index:
         return True
-    # The watermark covers the whole namespace, so the export of one job may have no gap. A job's
-    # successes are evicted oldest first, and before its failures. If it still has a success from
-    # before the cursor, none of its later runs has been evicted.
+    # Runs were evicted from the namespace, but an export of one job may have missed none of them. A
+    # job's successes are evicted oldest first, and before its failures. So if it still has a
+    # success from before the cursor, none of its later runs has been evicted.
     own = state.run_indexes.get(parent.job) if state.job(parent.job) else None
     return not (own and own.done and state.runs[next(iter(own.done))].end_index < start.end_index)

@@ -41,7 +41,9 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import last_finished
 
 LABEL = "label."
-ALL = "*"  # matches everything, for calls that reject an empty filter as a mistake
+# The filter that matches everything. Some calls require it, as they treat an empty filter as a
+# mistake.
+ALL = "*"
 
 _TERM = re.compile(r"([a-z_]+)(<=|>=|=|<|>)(.*)", re.DOTALL)
 _WORDS = re.compile(r'(?:[^\s"]|"[^"]*")+')
@@ -106,7 +108,7 @@ class JobFilter:
 
 @dataclass(frozen=True, slots=True)
 class _Term:
-    key: str  # `label.` for a label term, whose own key is in `label`
+    key: str  # for `label.team=pay`, this is "label." and `label` is "team"
     operator: str
     value: str
     label: str = ""

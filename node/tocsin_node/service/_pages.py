@@ -27,7 +27,8 @@ PAGE_BYTES_MAX = 3 * 1024 * 1024
 TOKEN_CHARS_MAX = 2_048  # fits a worker id and an instance id of 128 four-byte characters
 
 CHECK_EVERY = 64  # items between two checks of the time slice
-TURNS_BETWEEN = 10  # loop iterations per pause; with only one, Raft commits slow down
+# A scan pauses for this many iterations of the event loop. With only one, Raft commits slow down.
+TURNS_BETWEEN = 10
 
 BUCKET_MAX = 2_000
 SORTED_AT_ONCE = 10_000  # names per sort, which takes a few milliseconds
@@ -52,7 +53,8 @@ class Slice(TimeSlice):
         self._one_pause = one_pause
 
     async def _yield(self) -> None:
-        # Pause one scan at a time, or the slices of several would add up and starve Raft.
+        # Let only one scan at a time count down its pause. Otherwise several scans would resume in
+        # the same iteration of the event loop, and together delay Raft for too long.
         async with self._one_pause:
             for _ in range(TURNS_BETWEEN):
                 await asyncio.sleep(0)
@@ -141,7 +143,8 @@ class SortedNames:
         parts = [sorted(part) for part in _parts(names, SORTED_AT_ONCE)]
         apart = all(one[-1] < other[0] for one, other in pairwise(parts))
         ordered = chain.from_iterable(parts) if apart else merge(*parts)
-        # Each bucket holds the names from its bound up to the next. Only the first may be empty.
+        # Bucket i holds the names from `_bounds[i]` up to, but excluding, `_bounds[i + 1]`. Only
+        # the first bucket may be empty.
         self._buckets = list(_parts(ordered, BUCKET_MAX // 2)) or [[]]
         self._bounds = ["", *(bucket[0] for bucket in self._buckets[1:])]
 

@@ -108,9 +108,10 @@ class Sweeps:
     async def change_arrived(
         self, key: RequestKey, sweep: SweepRequest, swept: Sweep, *, holder: str, timeout: float
     ) -> Sweep:
-        """After a finished request, also changes the runs that have since moved to this shard.
+        """Extends a finished sweep to the matching runs that have since moved to this shard.
 
-        Their old shard refused to change them while they moved, so the caller repeats the request.
+        Their old shard refuses to change runs while they move. The client then repeats its request,
+        and the repeat gets here.
         """
         state = self._replica.state
         arrival, known = state.moves.arrival, state.requests.find(key)

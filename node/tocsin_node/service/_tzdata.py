@@ -55,7 +55,8 @@ class _Update:
     release: str
     changed: dict[str, str]  # current release of each zone whose rules change
     rules: Mapping[str, str]  # release of each zone in use, after the update
-    # (old, updated) calendars by id() of the old one, which is kept so that its id is not reused.
+    # A cache of (old calendar, updated calendar), keyed by the `id()` of the old one. Holding on to
+    # the old one keeps Python from reusing that id.
     calendars: dict[int, tuple[CalendarSpec, CalendarSpec]] = field(default_factory=dict)
 
     def calendar(self, spec: CalendarSpec) -> CalendarSpec:
@@ -204,7 +205,7 @@ class Tzdata:
     def _later(
         self, update: _Update, job: Job, schedules: tuple[Schedule, ...], now_ms: int
     ) -> tuple[str, int | None, int | None] | None:
-        """Finds the first moved occurrence beyond the next: its zone, old time and new time."""
+        """Finds the first later occurrence whose time changes: its zone, old time and new time."""
         after_ms = max(now_ms, job.mark_time_ms)
         for before, after in zip(job.template.schedules, schedules, strict=True):
             key = zones.zone_of(before)

@@ -25,8 +25,8 @@ from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # most tries of one write under concurrent changes
 
-# Most entries that one write commits to decide a job's overdue occurrences first. A day's backlog
-# of a job that is due every second takes 87.
+# Before a job is changed, its overdue occurrences are decided, in at most this many log entries. A
+# job that is due every second and is a day behind needs 87.
 SETTLE_STEPS_MAX = 1_000
 
 _T = TypeVar("_T")
@@ -46,9 +46,10 @@ Decide = Callable[[], Command | Known]
 
 
 async def settled(decide: Callable[[], _T], replica: Replica, *, timeout: float) -> _T:
-    """Calls `decide`, first committing any backlog of occurrences that is too large for one entry.
+    """Returns `decide()`, first deciding overdue occurrences if too many for one log entry.
 
-    Committed steps persist, so a caller that times out continues from there when it retries.
+    Each such step is committed on its own, so a call that times out keeps its progress for the
+    retry.
     """
     for _ in range(SETTLE_STEPS_MAX):
         try:
@@ -110,7 +111,7 @@ class ServiceBase:
             if isinstance(decided, Command):
                 refused_now = machine.refusal(self._replica.state, decided)
                 if refused_now is not None and not is_current:
-                    decided = None  # plan again after a read barrier
+                    decided = None  # the local state may be stale, so plan again once it is current
                 elif refused_now is not None and refused_now.reason not in _CONFLICTS:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):

@@ -26,8 +26,10 @@ from tocsin_node.service.routing import UnaryHandler
 RUNNING_MAX = 256
 RUNNING_EACH_MAX = 64  # most calls of one principal that are handled at once
 QUEUED_MAX = 10_000
-UNIT_BYTES = 16 * 1024  # a request counts as one more call per this size, to bound memory
-MARGIN_S = 0.25  # a call that has less time left would expire while it is handled
+# To bound memory, a waiting request counts as one extra call for each this many bytes of its size.
+UNIT_BYTES = 16 * 1024
+# A waiting call is rejected up to this long before its deadline, as it could not finish in time.
+MARGIN_S = 0.25
 
 # ClusterService calls skip the queue: clients use them to tell a slow leader from a lost one, and
 # operators to repair the cluster.
@@ -42,7 +44,8 @@ class CallQueue:
         self._queued = NodeLimit(replica, shares.QUEUED_REQUESTS, QUEUED_MAX)
 
     def wrap(self, method: Method, handler: UnaryHandler) -> UnaryHandler:
-        # A sign-in may wait for its issuer, and must not hold a slot meanwhile.
+        # Calls without a token (sign-ins) skip the queue too. They may wait for an identity
+        # provider, and must not keep other calls waiting meanwhile.
         if method.name.startswith(_NEVER_QUEUED) or method.permission.public:
             return handler
 
@@ -59,10 +62,13 @@ class CallQueue:
     async def turn(
         self, request: Message, context: CallContext, namespace: str
     ) -> AsyncIterator[None]:
-        """Waits for a slot, and holds it for the block. Raises RequestError if there is no room.
+        """Waits until the call may run, and counts it as running until the `async with` ends.
 
         Args:
             namespace: one that the request names and the caller has a role in, or "".
+
+        Raises:
+            RequestError: too many calls are waiting, or this one's deadline is near.
         """
         caller = context.caller
         # Without authentication all callers are the same, so namespaces take turns instead.

@@ -40,7 +40,7 @@ from tocsin_node.service.routing import LeaderStatus
 
 # Writes wait during a leadership transfer, so its duration is limited.
 TRANSFER_TIMEOUT_S = 3.0
-# A transfer to a node that lags by more log entries is refused at once.
+# A transfer is refused at once if its target is more than this many log entries behind.
 TRANSFER_LAG_MAX = 10_000
 BACKUP_CHUNK_BYTES = 1024 * 1024
 
@@ -136,7 +136,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise RequestError(
                 "NODE_NOT_FOUND",
                 f"there is no node {shown(node_id)}",
-                detail={"node": node_id[:64]},  # unquoted, for programs
+                detail={"node": node_id[:64]},  # the plain id, as programs read this field
             )
         # Confirm leadership first, so that a deposed leader changes nothing.
         await self._replica.engine.confirm_leadership(timeout=context.timeout_s())

@@ -41,7 +41,8 @@ class Scope(Enum):
     SPANS = auto()  # the receiving node splits the call and merges the responses
     HOME = auto()
     SHARD = auto()  # the shard whose port was called
-    PROCESS = auto()  # the shard whose port was called; if pinned, that shard on the same member
+    # Like SHARD. But if the caller names a shard, that shard's replica on this same node answers.
+    PROCESS = auto()
 
 
 @dataclass(frozen=True, slots=True)

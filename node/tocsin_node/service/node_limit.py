@@ -40,7 +40,7 @@ class NodeLimit:
 
     @contextlib.contextmanager
     def hold(self, holder: str, amount: int = 1) -> Iterator[None]:
-        """Counts an amount for the length of the block. Raises RequestError if there is no room."""
+        """Uses `amount` of the limit until the `with` ends. Raises RequestError if it is full."""
         limit = self._limit
         quota = capacity.quota(self._replica.state, limit.resource, holder)
         if problem := limit.refusal(holder, amount, quota):

@@ -155,7 +155,9 @@ class QueueService(ServiceBase):
         faults.refuse_if_any()
         sharing = self._sharing(kind, name)
         if sharing is not None and (kind, name) not in self._replica.state.gates:
-            await sharing.confirm(name, context.timeout_s())  # an earlier call may have deleted it
+            # An earlier try may have deleted the limits here without reaching the other shards.
+            # Wait for them before this try fails with "not found".
+            await sharing.confirm(name, context.timeout_s())
         await self._execute(commands.DeleteGate(key, kind, name, etag), context)
         if sharing is not None:
             await sharing.confirm(name, context.timeout_s())

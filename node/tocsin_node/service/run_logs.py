@@ -49,7 +49,8 @@ def _locate(
     if attempt is None:
         problem = "has no such attempt" if run.attempts else "has not started"
         raise RequestError("ATTEMPT_NOT_FOUND", f"run {name} {problem}", detail={"run": name})
-    # After a restore, a name and token can recur, but not with the same start time.
+    # The start time is part of the log's key, because a run name and fencing token can be used
+    # again after a restore.
     identity = f"{name}\n{attempt.fencing_token}\n{attempt.start_time.ToMilliseconds()}"
     response.key = hashlib.sha256(identity.encode()).hexdigest()
     response.run, response.attempt = name, attempt.number

@@ -60,7 +60,9 @@ PIECE_RUNS = 10_000  # run names that a watch reads at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
 JOBS_LISTED_MAX = 100  # most jobs listed in the dry run of a filter
-TIME_BASE = 2**62  # a revision this high encodes a cluster time (shards/spanning/watch.py)
+# A revision of at least this value stands for a cluster time instead of a log index; see
+# shards/spanning/watch.py.
+TIME_BASE = 2**62
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
 _Frames = AsyncGenerator[run_pb2.WatchRunsResponse, None]
@@ -316,7 +318,10 @@ class RunService:
     def _key(
         self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
     ) -> RequestKey:
-        """Builds a request key. With shards it is scoped to the namespace, and so moves with it."""
+        """Builds a request key.
+
+        With shards, the key belongs to the namespace, so that it follows a move to another shard.
+        """
         key = context.request_key(request_id, body, self._replica.clock.now_ms())
         is_sharded = self._replica.state.sharding.is_sharded
         return replace(key, scope=namespace) if namespace and is_sharded else key
@@ -358,8 +363,9 @@ class RunService:
             part = names[at : at + SLICE_RUNS]
             own = key if at == 0 else replace(key, id=f"{key.id}.{at}")
             change = command(own, part)
-            # Shorten a cancel batch only from schema 5 on: an older leader could not answer a
-            # repeat of the shortened batch.
+            # `cancellable` may cut the batch short, to bound the work of one log entry. Do that
+            # only from schema 5 on, because an older leader could not answer a repeat of the
+            # shortened batch.
             if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
                 change = command(own, splitting.cancellable(self._replica.state, part))
             refusals = await self._execute(change, context)
@@ -528,7 +534,8 @@ class RunService:
                 watch.changed.set()
             return
         watch.changed.set()  # there may be another batch
-        # Read the revisions now. Runs that change while frames are sent return in a later batch.
+        # Read the revisions before sending anything. A run that changes while frames are being sent
+        # is sent again in a later batch.
         revisions = [state.runs[name].revision for name in piece]
         frame, page = run_pb2.WatchRunsResponse(), Page(FRAME_RUNS)
         for at, name in enumerate(piece):
@@ -538,7 +545,8 @@ class RunService:
             if run is not None and _is_wanted(state, run, watch.parent, watch.filter):
                 proto = self._shown(run)
                 if not page.takes(proto.ByteSize()):
-                    # Report the previous revision, because runs of this one are still unsent.
+                    # The frame is full. It reports the revision before this run's, because a watch
+                    # that resumes from it must still get this run.
                     watch.revision = max(watch.revision, revisions[at] - 1)
                     frame.revision = watch.revision
                     yield frame
@@ -619,7 +627,7 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
         return state.families.children.get(wanted.parent, ())
     own = state.run_indexes.get(parent.job)
     if not parent.job or (wanted.with_children and own is not None and own.children is not None):
-        return None  # Only `state.runs` orders a job's runs and its children together.
+        return None  # Only `state.runs` has a job's runs and their children in one order.
     return state.runs_by_job.get(parent.job, ())
 
 

@@ -103,7 +103,8 @@ ANSWERS: Mapping[str, Answer] = {
     "NO_LEADER": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "LEADER_NOT_READY": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "SHUTTING_DOWN": Answer(code_pb2.UNAVAILABLE, _nothing),
-    # Not UNAVAILABLE, which generic retry policies resend, possibly with a new request id.
+    # The code is not UNAVAILABLE, because generic retry policies resend such calls. With a new
+    # request id, the change could then be applied twice.
     "OUTCOME_UNKNOWN": Answer(code_pb2.UNKNOWN, _nothing),
     "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
@@ -326,5 +327,5 @@ def _shortened(error: RequestError, text_bytes: int, count: int) -> RequestError
 
 
 def _wire_bytes(status: status_pb2.Status) -> int:
-    """Returns a status's size in gRPC: the percent-encoded message, plus all of it in base64."""
+    """Returns a status's size in gRPC: its message percent-encoded, plus the status in base64."""
     return len(quote(status.message, safe=_UNESCAPED)) + (status.ByteSize() + 2) // 3 * 4

@@ -24,7 +24,7 @@ class TermWatch:
 
     @contextlib.asynccontextmanager
     async def until_change(self, grace_s: float = 0.0) -> AsyncIterator[None]:
-        """Ends the block with TimeoutError `grace_s` after the term or the known leader changes."""
+        """Raises TimeoutError in the `async with`, `grace_s` after the term or leader changes."""
         self._check()
         async with asyncio.timeout(None) as timeout:
             self._grace_s[timeout] = grace_s
@@ -38,7 +38,7 @@ class TermWatch:
                     self._ending.pop(timeout).cancel()
 
     def interrupt(self) -> None:
-        """Ends all current blocks as if the term had changed."""
+        """Interrupts everything inside `until_change`, as if the term had changed."""
         loop = asyncio.get_running_loop()
         while self._grace_s:
             timeout, grace_s = self._grace_s.popitem()

@@ -36,7 +36,7 @@ def read_bindings(
     request: access_pb2.ApplyAccessRequest, faults: Violations
 ) -> tuple[Binding, ...]:
     if len(request.bindings) > _messages.RECORDS_MAX:
-        return ()  # `read_policy` reports it.
+        return ()  # `read_policy` reports that there are too many records.
     found = [_binding(each, f"bindings[{at}]", faults) for at, each in enumerate(request.bindings)]
     if len({each.name for each in found}) < len(found):
         faults.add("bindings", "got the same one twice, allowed: each once")

@@ -52,7 +52,10 @@ class Caller:
 
     @functools.cached_property
     def party(self) -> str:
-        """The key for fair queuing and limits. A team has one, however many principals it adds."""
+        """The name under which the caller is queued and counted against limits.
+
+        All principals named `NAMESPACE:name` share one, so a team gains nothing by adding more.
+        """
         return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:

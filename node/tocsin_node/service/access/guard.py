@@ -33,7 +33,8 @@ from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
 OUT_OF_TOUCH_MS = 60_000  # after this long without a leader, replicated tokens are not trusted
-# most rejections per address and tick that the leader is asked to recheck
+# If this node would reject a call, it asks the leader first. It does so for at most this many
+# failed calls per client address in each `TICK_S`.
 FAILURES_PER_TICK_MAX = 20
 DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # most open streams per principal and method
@@ -41,7 +42,7 @@ WORKER_STREAMS_MAX = 2_500  # higher, because many workers share one principal
 TARGET_LENGTH_MAX = 256
 PUBLIC_BYTES_MAX = 64 * 1024
 PUBLIC_PER_TICK_MAX = 200
-PUBLIC_PER_ADDRESS_MAX = 50  # calls without a token, per tick
+PUBLIC_PER_ADDRESS_MAX = 50  # most calls without a token from one address in each `TICK_S`
 
 _STATUS = "ClusterService/GetStatus"
 _WORKER_SESSION = "WorkerService/Session"
@@ -80,11 +81,11 @@ class Guard:
         self._router = router
         self._configured = admins is not None
         self._verifier = Verifier(admins or ())
-        self._touch_ms: int | None = None  # elapsed time of the last contact with a leader
-        self._tick_time_ms = 0  # cluster time at the last tick, which other threads may read
-        self._failures = Counter[str]()  # in this tick, by address
-        self._denials = 0  # in this tick
-        self._public = Counter[str]()  # calls without a token in this tick, by address
+        self._touch_ms: int | None = None  # when a leader was last in contact (monotonic clock)
+        self._tick_time_ms = 0  # cluster time as of the last `_tick`, for other threads to read
+        self._failures = Counter[str]()  # failed calls since the last `_tick`, by address
+        self._denials = 0  # denied calls since the last `_tick`
+        self._public = Counter[str]()  # Calls without a token since the last `_tick`, by address.
         self._streams: dict[asyncio.Timeout, CallContext] = {}
         self._stream_counts = Counter[tuple[str, str]]()
         self._timer: asyncio.TimerHandle | None = None
@@ -234,7 +235,7 @@ class Guard:
             raise RequestError("TOKEN_SUSPENDED", invalid_token(state, sha256, now_ms).message)
 
     def _awaits_incarnation(self) -> bool:
-        """Whether the state predates a restore's new incarnation, which suspends the old tokens."""
+        """Whether the cluster was restored, but the entry that suspends old tokens is unapplied."""
         return self._replica.engine.cluster_incarnation not in ("", self._replica.state.incarnation)
 
     def _trusts(self, caller: Caller) -> bool:
@@ -322,7 +323,8 @@ class Guard:
             self._check_streams()
 
     def _check_streams(self) -> None:
-        # cached, as workers share tokens
+        # Whether each stream's access is unchanged. It is cached because many workers share one
+        # token.
         verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}
         for interrupt, context in list(self._streams.items()):
             key = context.authorization, context.caller.roles, context.caller.index

@@ -1,4 +1,7 @@
-"""Checks callers' rights to leases and fences. A fencing token is public, so it is no proof."""
+"""Checks that a caller may use a lease or fence.
+
+Others can read a lease's fencing token, so knowing the token does not prove that a caller holds it.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,9 @@ def instance_id(caller: Caller, chosen: str) -> str:
 def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
     """Whether the caller holds this lease or, if the lease has ended, serves the run's queue."""
     run = state.runs.get(name)
-    if run is None or token > state.index:  # a guessed token might be granted in the meantime
+    # A token above the log index has not been issued yet. The caller could have guessed it, and it
+    # might go to another worker before this report is applied.
+    if run is None or token > state.index:
         return False
     lease = run.stage.lease
     if lease is not None and lease.token == token:
@@ -37,7 +42,7 @@ def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
 
 
 def screened(state: State, caller: Caller, reports: Sequence[_Report]) -> Sequence[_Report]:
-    """Blanks the run in each report that the caller may not make, which yields RUN_NOT_FOUND."""
+    """Clears the run name in reports that the caller may not make, so they get RUN_NOT_FOUND."""
     if caller is ANONYMOUS:
         return reports
     kept: list[_Report] = []

@@ -1,4 +1,7 @@
-"""Limits namespace owners' use of AccessService. core/rules/teams.py checks against the state."""
+"""Restricts a namespace's owner to managing that namespace's principals and tokens.
+
+The checks that must hold when the command is applied are in core/rules/teams.py.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds of permission that a row of the method table can require."""
+"""The permissions that an RPC can require. service/methods.py assigns one to each RPC."""
 
 from __future__ import annotations
 
@@ -94,7 +94,10 @@ def of_parent(request: Any) -> list[str]:
 
 
 def namespaces_of(names: Iterable[str], slashes: int = 1) -> list[str]:
-    """Returns each name's namespace; the default one if the name has fewer than `slashes`."""
+    """Returns the namespace of each name.
+
+    A name with fewer than `slashes` slashes has no namespace part, and so is in the default one.
+    """
     return [
         namespace_of(name) if name.count("/") >= slashes else DEFAULT_NAMESPACE
         for name in names

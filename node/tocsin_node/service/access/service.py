@@ -52,8 +52,8 @@ class AccessService(SignInCalls):
     ) -> access_pb2.ApplyAccessResponse:
         faults, team = Violations(), owners.applying_team(context.caller, request)
         body = (*_messages.read_policy(request, faults), request.merge, request.prune)
-        # Newer fields enter the request's digest only when set, so that an older leader computes
-        # the same digest for a retry.
+        # A retry is recognized by a digest of the request. Fields that older releases lack are
+        # included only when set, so that a leader on such a release computes the same digest.
         newer: list[object] = ["reinstate"] if request.reinstate else []
         bindings = read_bindings(request, faults)
         self._check_issuers(bindings, faults)
@@ -206,7 +206,8 @@ class AccessService(SignInCalls):
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
         for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
-            # The filter leaves out other events, so only eviction, not a jump in numbers, is a gap.
+            # Sequence numbers always jump when only administrative events are listed. So in that
+            # case, report a gap only if such events were evicted.
             if request.administrative_only:
                 proto.follows_gap = not request.newest_first and after < evicted
             else:

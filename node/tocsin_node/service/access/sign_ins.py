@@ -30,7 +30,7 @@ ID_TOKEN_BYTES_MAX = 32 * 1024
 GROUPS_SHOWN = 10
 CATCH_UP_POLLS = 100
 POLL_S = 0.01
-SCAN_COUNT = 5_000  # sessions between pauses
+SCAN_COUNT = 5_000  # this many sessions are scanned before other tasks get to run
 
 
 class SignInCalls(ServiceBase):
@@ -39,8 +39,8 @@ class SignInCalls(ServiceBase):
     def __init__(self, replica: Replica, slices: Slices) -> None:
         super().__init__(replica)
         self._slices = slices
-        # Waits for the other shards to copy a change. Takes whether it may revoke access, and a
-        # timeout.
+        # Waits until the other shards have copied a change of the access rules. Its arguments are
+        # whether the change may revoke access, and a timeout in seconds.
         self.spread: Callable[[bool, float], Awaitable[None]] | None = None
         self.issuers = Issuers(replica.config, lambda: replica.clock.elapsed_ms() / 1000)
 

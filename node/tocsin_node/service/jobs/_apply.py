@@ -79,7 +79,8 @@ class Reader:
         own_name, etag, payload = job.name, job.etag, job.payload
         faults = Violations()
         name = admission.job_name(own_name, f"{field}.name", faults)
-        # Serialize without the per-job fields, which gives the cache key of the shape.
+        # Serialize the job without its name, payload and etag. Jobs that differ only in those then
+        # give the same bytes, which are the cache key.
         job.name, job.payload = "", b""
         if etag:
             job.etag = 0
@@ -218,7 +219,7 @@ class ApplyCall:
     def _cut(
         self, wanted: dict[int, Wanted], round_: int
     ) -> tuple[list[_Part], Iterator[RequestKey]]:
-        """Splits jobs into parts with request keys. With shards, each namespace is split alone."""
+        """Splits jobs into parts with request keys. With shards, a part has one namespace."""
         if not self._replica.state.sharding.is_sharded:
             numbered = [(n, part, self._request.scope) for n, part in enumerate(_parts(wanted))]
         else:

@@ -117,8 +117,9 @@ class Backfills(ServiceBase):
             if (index := self._repeated(key)) is not None:
                 return Known(index)
             if begin.name not in self._replica.state.jobs:
-                return begin  # it was deleted meanwhile, so the command is refused
-            # The ledger's floor may have advanced meanwhile.
+                return begin  # the job was deleted meanwhile, so the command will be refused
+            # The ledger may have dropped its oldest times meanwhile, so start after its current
+            # floor.
             floor_ms = self._replica.state.ledger[begin.name].floor_ms
             return (
                 begin if begin.again else replace(begin, from_ms=max(begin.from_ms, floor_ms + 1))

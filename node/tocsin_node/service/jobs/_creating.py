@@ -73,7 +73,7 @@ class Shapes:
         self._known: dict[tuple[Schedule, ...], _Timing] = {}
 
     def planned(self, shape: JobSpec) -> JobSpec:
-        """Pins a shape that uses no calendars to the current rules of its zones."""
+        """Records in a definition which tzdata its schedules use. It must have no calendars."""
         return replace(shape, schedules=self._resolved(shape).planned)
 
     def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
@@ -82,7 +82,7 @@ class Shapes:
         names = [one.name for one in wanted]
         if state.schema < CreateJobs.schema or not state.jobs.keys().isdisjoint(names):
             return None
-        places: dict[int, int] = {}  # index in `definitions`, by id() of the shape
+        places: dict[int, int] = {}  # each definition's index in `definitions`, by its `id()`
         found: list[_Timing] = []
         definitions: list[bytes] = []
         numbers: list[int] = []

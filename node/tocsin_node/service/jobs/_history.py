@@ -92,7 +92,7 @@ async def audit_page(
 
 
 async def _audited(steps: Iterator[Audit], pace: Slice) -> Audit:
-    found = next(steps)  # every step yields the same object, updated in place
+    found = next(steps)  # the audit yields the same object each time, updated in place
     for number, _ in enumerate(steps):
         if number % CHECK_EVERY == 0:
             await pace.pause_if_expired()

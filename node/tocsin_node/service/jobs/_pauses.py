@@ -46,7 +46,8 @@ async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: flo
     state = replica.state
     if not holds.is_holding(state, job):
         return
-    anonymous = replace(key, id="")  # the resume itself uses the request id
+    # The cancellations have no request id, because the resume that follows them uses it.
+    anonymous = replace(key, id="")
     names = [*state.pending.get(job, ()), *state.active.get(job, ())]
     running = _running_parents(state, job)
     await _cancel(replica, [name for name in names if name not in running], anonymous, timeout)

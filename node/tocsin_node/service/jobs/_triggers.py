@@ -36,7 +36,8 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
 TRIGGERS_MAX = 1_000  # per call
-PART_TRIGGERS = 250  # per proposal or stream message, as they are applied without a pause
+# Most triggers in one proposal or stream message, because applying them blocks the event loop.
+PART_TRIGGERS = 250
 UNANSWERED_MAX = 8  # a stream is not read while this many of its messages are unanswered
 STREAMS_MAX = 1_000
 VARIABLES_MAX = 256  # in the `env` of one trigger
@@ -95,7 +96,10 @@ class Triggers(ServiceBase):
     async def TriggerJobLater(  # noqa: N802
         self, request: job_pb2.TriggerJobLaterRequest, context: CallContext
     ) -> job_pb2.TriggerJobLaterResponse:
-        """Triggers a delayed run. An older leader would ignore a delay field on TriggerJob."""
+        """Triggers a delayed run.
+
+        This is a separate RPC because an older leader would ignore a delay field on TriggerJob.
+        """
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
             raise made
@@ -255,7 +259,8 @@ class Triggers(ServiceBase):
                 await time_slice.pause()
         doubtful = [at for at, each in open_.items() if machine.refusal(self._replica.state, each)]
         if doubtful:
-            # After a read barrier, these can be rejected without writing to the log.
+            # The local state would reject these triggers. Make sure that it is current, so that
+            # they can be rejected without writing to the log.
             await self._fresh(False, context)
             for at in doubtful:
                 rejected = machine.refusal(self._replica.state, open_[at])

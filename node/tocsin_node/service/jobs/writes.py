@@ -38,8 +38,8 @@ from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.stalls.service import Stalls
 
-# Asks the home shard for the use of limited queues. Takes (job, queue) pairs and a timeout; see
-# shards/control/queues.py.
+# Asks the home shard to let this shard's jobs use queues that have limits. Its arguments are (job,
+# queue) pairs and a timeout in seconds; see shards/control/queues.py.
 ClaimQueues = Callable[[Iterable[tuple[str, str]], float], Awaitable[None]]
 
 

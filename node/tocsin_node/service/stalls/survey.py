@@ -20,7 +20,7 @@ from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted
-COPY_MAX = 20_000  # entries of the state's indexes that one step may copy
+COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
 NAMES_PER_STEP = 200
 SHARDS = 256
 
@@ -33,14 +33,19 @@ def order(group: Group) -> tuple[int, int, str]:
 
 
 class _Seen:
-    """A set of names split into small sets, as growing or freeing a large one blocks too long."""
+    """A set of names, stored as many small sets.
+
+    Growing or freeing one large set would block the event loop for too long.
+    """
 
     def __init__(self) -> None:
         self._shards = [set[str]() for _ in range(SHARDS)]
 
     def add(self, name: str) -> bool:
         """Returns whether the name is new."""
-        shard = self._shards[(hash(name) >> 32) % SHARDS]  # each set hashes by the low bits
+        # Choose the set by the high bits of the hash, because each set uses the low bits
+        # internally.
+        shard = self._shards[(hash(name) >> 32) % SHARDS]
         is_new = name not in shard
         shard.add(name)
         return is_new

@@ -24,7 +24,7 @@ from tocsin_node.replica import Replica
 LOOKAHEAD_MAX_MS = 15 * MINUTE_MS
 BACKLOG_REST_MAX_MS = MINUTE_MS
 UPCOMING_REST_MAX_MS = 5 * MINUTE_MS
-# Scans look further ahead than callers do, because their results are used for some time.
+# A scan's result is reused for several minutes, so it must look further ahead than any caller asks.
 SCANNED_MINUTES = (LOOKAHEAD_MAX_MS + 2 * UPCOMING_REST_MAX_MS) // MINUTE_MS + 2
 RUNS_PER_STEP = 16
 SHARDS = 64  # the set of seen jobs is split, so that resizing it never takes long
@@ -61,7 +61,8 @@ class Backlog:
         return len(self._replica.state.waiting) + len(self._replica.state.leases)
 
     def cost_us(self) -> int:
-        # A backlog that has shrunk is cheap to count again, so its end is noticed quickly.
+        # A lower cost makes the scan repeat sooner. Use the current number of runs if it is
+        # smaller, so that the end of a backlog is noticed quickly.
         return 2 * min(self._size, self._unfinished())
 
     def steps(self) -> Iterator[None]:
@@ -91,11 +92,14 @@ class Backlog:
             stage.attempt_count or stage.hand_retry_count or run.origin.cause is _BACKFILL
         ):
             self.oldest_due_ms[namespace] = due_ms
-        ready = self.ready[spec.queue]  # lists the queue even if all its runs are held back
+        # creates the queue's entry even if none of its runs can start
+        ready = self.ready[spec.queue]
         if lease.not_ready(state, own, run, now_ms) is not None:
             return
         if spec.fan_out is not None and (run.is_parent or spec.is_each_host):
-            return  # more workers would not help
+            # A parent run needs no worker, and an `each_host` run needs one particular host, so
+            # more workers would not help.
+            return
         is_alone = not spec.concurrency_key and len(own.pending) + len(own.active) == 1
         if is_alone or _take_room(state, own, run, taken):
             ready[namespace] = ready.get(namespace, 0) + 1

@@ -19,9 +19,11 @@ from tocsin_node.replica import Replica
 from tocsin_node.service.usage._demand import Backlog
 
 LATE_MS = 60_000
-NEAR = 0.8  # this share of a quota or limit counts as near it
+NEAR = 0.8  # use above this fraction of a quota or limit is reported as near the limit
 RANK_COST_US = 50  # estimated CPU time to rank one namespace
-_LEVEL = 1 << 48  # a status's weight in a rank, so that it outweighs lateness and fullness
+# Namespaces are sorted by status * _LEVEL + (lateness or fullness). This is large enough that the
+# status always decides first.
+_LEVEL = 1 << 48
 
 OK, NEAR_LIMIT = pb.USAGE_STATUS_OK, pb.USAGE_STATUS_NEAR_LIMIT
 LATE, AT_LIMIT = pb.USAGE_STATUS_LATE, pb.USAGE_STATUS_AT_LIMIT

@@ -10,7 +10,7 @@ from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service._pages import Slices
 
-QUICK_US = 2_000  # a scan this cheap is repeated for every caller
+QUICK_US = 2_000  # a scan that costs at most this much CPU time is repeated for every caller
 REST_FACTOR = 100
 
 
@@ -19,7 +19,10 @@ class Scan(Protocol):
         """Does the work. The state may change after each step."""
 
     def cost_us(self) -> int:
-        """Estimates the CPU time of a repetition. Elapsed time would mostly measure other tasks."""
+        """Estimates the CPU time of running the scan again.
+
+        It is not measured, because the elapsed time would mostly be that of other tasks.
+        """
 
 
 _S = TypeVar("_S", bound=Scan)
@@ -36,14 +39,19 @@ class Shared(Generic[_S]):
         self._task: asyncio.Task[_S] | None = None
 
     async def get(self) -> _S:
-        """Returns a finished scan. It waits for a new one once the last is twice `_rest_ms` old."""
+        """Returns the last scan if it is recent enough, and otherwise waits for a new one.
+
+        A result older than `_rest_ms` starts a new scan in the background, but is still returned
+        until it is twice that old.
+        """
         last, age_ms, rest_ms = self.last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
         if last is not None and age_ms < rest_ms:
             return last
         task = self._task = self._task or spawn(self._run(), "computing usage")
         if last is not None and age_ms < 2 * rest_ms:
             return last
-        return await asyncio.shield(task)  # a caller that gives up finds the result next time
+        # The scan continues if this caller is cancelled, so that its next call finds the result.
+        return await asyncio.shield(task)
 
     def forget(self) -> None:
         """Makes the next caller wait for a new scan."""

@@ -24,7 +24,9 @@ from tocsin_node.service.usage._shared import Shared
 
 LOOKAHEAD_MS = 5 * MINUTE_MS
 RANKING_REST_MAX_MS = 30_000
-RANKED_PER_CALL_MAX = 100  # namespaces; callers that see more share one ranking of all
+# A caller that sees at most this many namespaces gets them sorted for its call. Other callers share
+# one cached order of all namespaces.
+RANKED_PER_CALL_MAX = 100
 ORDERS_KEPT = 16  # sort orders that are cached for the later pages of lists
 
 
@@ -61,7 +63,8 @@ class UsageService(ServiceBase):
         return Usage(self._replica, self._lateness, await self._backlog.get())
 
     async def demand(self) -> Demand:
-        # In this order, an occurrence that fires in between is counted twice rather than never.
+        # Get the forecast before the backlog. An occurrence that fires between the two is then
+        # counted twice instead of not at all.
         upcoming = await self._upcoming.get()
         return Demand(self._replica, await self._backlog.get(), upcoming)
 
@@ -182,7 +185,7 @@ class UsageService(ServiceBase):
 
 
 def _counted_for(caller: Caller, queue: str) -> Callable[[str], bool]:
-    """Returns a test for the namespaces whose runs are counted: all, for the queue's workers."""
+    """Returns a test for which namespaces to count. A worker of the queue may count them all."""
     if caller.sees_totals or caller.has(Role.WORKER, queue):
         return lambda namespace: True
     return caller.sees

@@ -15,12 +15,14 @@ from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 
-# Each column of times holds indexes into a list of distinct values; this maps it to that list.
+# A group of assignments lists each distinct time once, and gives an index into that list for each
+# run. This maps the field with the indexes to the field with the list.
 _TIMES = {
     "attempt_timeout_indexes": "distinct_attempt_timeout",
     "due_time_indexes": "distinct_due_time",
 }
-# The fields of a definition for which a group has optional columns.
+# The job fields that a group of assignments can list per run (as "columns"), if the worker supports
+# that.
 _column_values = attrgetter("handler", "queue", "retry.max_attempts", "attempt_timeout_ms")
 
 
@@ -108,7 +110,7 @@ def _put_items(
 
 
 def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assigned]]:
-    """Groups the runs that agree in every field for which the worker reads no column."""
+    """Groups the runs that have equal values in all fields that are sent once per group."""
     groups: defaultdict[object, list[Assigned]] = defaultdict(list)
     origin = stage = content_type = None
     for assigned in runs:

@@ -26,7 +26,7 @@ from tocsin_node.service.access.leases import screened
 
 OPEN_MAX = 10_000  # most leases with a waiting checkpoint; no worker holds more
 WRITE_ITEMS_MAX = 1_000  # checkpoints in one write
-WRITE_BYTES_MAX = 1024 * 1024  # no checkpoint is added to a write of this size
+WRITE_BYTES_MAX = 1024 * 1024  # once a write has this size, no more checkpoints are added
 RETRY_S = 0.2  # delay after a write fails or its outcome is unknown
 
 log = logging.getLogger(__name__)

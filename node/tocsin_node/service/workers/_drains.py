@@ -16,7 +16,8 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
 ANSWER_WITHIN_S = 2.0  # shorter than a client's timeout for one try
-RETURN_WITHIN_MS = 5_000  # a new leader gives workers this long to reconnect before "not found"
+# A new leader gives workers this long to reconnect before it answers that a worker is not found.
+RETURN_WITHIN_MS = 5_000
 DEADLINE_MS_MAX = 365 * 86_400_000
 
 

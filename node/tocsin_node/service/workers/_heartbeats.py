@@ -1,4 +1,8 @@
-"""Renews leases on heartbeats. Heartbeats of all sessions share rounds that confirm leadership."""
+"""Renews leases on heartbeats.
+
+A heartbeat is answered only after a majority has confirmed that this node still leads. One such
+round of confirmation serves all the heartbeats that wait for it.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
-# The pause after a round grows with the number of workers, so that more heartbeats share each
-# round.
+# After each confirmation of leadership, wait 1 ms per this many workers, so that more heartbeats
+# share the next one.
 SESSIONS_PER_PAUSE_MS = 10
 PAUSE_MS_MAX = 40
 
@@ -81,7 +85,8 @@ class Heartbeats:
             batch, self._waiting = self._waiting, []
             try:
                 await self._leases.confirm()
-                # Use as long a time slice as reading from sessions gets, so that answers keep up.
+                # Work for as long between pauses as the reading of workers' frames does, so that
+                # heartbeats are answered as fast as they are read.
                 time_slice = TimeSlice(self._replica.clock, SHARED_SLICE_MS)
                 for heard in batch:
                     await time_slice.pause_if_expired()
@@ -99,7 +104,8 @@ class Heartbeats:
         ack = worker_pb2.HeartbeatAck(seq=heard.seq)
         runs, holds = self._replica.state.runs, self._leases.holds
         for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
-            if not kept or not holds(run, token, heard.instance_id):  # it may have ended since
+            # the lease may have ended since its renewal
+            if not kept or not holds(run, token, heard.instance_id):
                 ack.lost.append(lease)
             elif runs[run].cancel_requested:
                 ack.cancels.add(lease=lease, reason=runs[run].reason)

@@ -1,7 +1,7 @@
-"""Merges the small groups of successes that sessions report in one turn of the event loop.
+"""Combines the successes that several workers report at about the same time into one proposal.
 
-Proposing and applying a group has a fixed cost on every node, which a worker with few slots would
-otherwise pay for every few runs.
+Each proposed group of successes has a fixed cost on every node. Without merging, a worker with few
+slots would cause that cost every few runs.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ class ReportMerger:
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
             return False
         if splitting.work(self._replica.state, own) > len(own.runs):
-            return False  # the group could be split, and all sessions would wait for its parts
+            # These successes cause extra work when applied, so the proposal could be split into
+            # several log entries. Every worker merged into it would have to wait for them all.
+            return False
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:
             merged = self._open = _Merged()

@@ -74,10 +74,10 @@ def commands_of(
     """
 
     def is_grouped(item: worker_pb2.Completions.Item) -> bool:
-        """Whether a report is a success that `_successes` converts.
+        """Whether a report goes to `_successes`, which packs successes into one command.
 
-        One with details is not, because a group cannot hold them. An oversized result always is,
-        because `_successes` turns it into a failure.
+        A success with details does not, because that command cannot hold them. The exception is one
+        whose result is too large, because `_successes` turns it into a failure.
         """
         return item.HasField("result") and (
             not item.HasField("details") or len(item.result) > result_bytes_max
@@ -140,7 +140,8 @@ def _successes(
             group_bytes += size
             continue
         start = at + 1
-        # Part of a result is useless, and a retry would return one as large.
+        # Fail the run for good: a truncated result would be useless, and a retry would return an
+        # equally large one.
         yield Complete(
             runs[at],
             tokens[at],

@@ -1,4 +1,4 @@
-"""The timers that all worker sessions share: keepalives, silence checks and held frames."""
+"""The timers that all worker sessions share: keepalives, silence checks and delayed sends."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from tocsin_node.runtime.tasks import keep_running
 PULSE_S = 0.5  # between two checks for a silent worker
 KEEPALIVE_MS = 900  # idle time before a keepalive; heartbeat answers normally come sooner
 HOLD_CHECK_S = 0.02
-HOLD_MS_MAX = 700  # longest delay of frames since the last write; workers fail over at 1 s
+# Delayed frames are sent at the latest this long after the stream's last write, because a worker
+# that hears nothing for 1 s tries another node.
+HOLD_MS_MAX = 700
 
 
 class Timed(Protocol):

@@ -30,7 +30,9 @@ from tocsin_node.service.workers._merging import ReportMerger
 from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.stream import SessionStream
 
-REDIRECT_RETRY_MS = 50  # suggested while no leader is known; one usually is a moment later
+# The retry delay suggested to a worker while no leader is known. It is short, because a leader is
+# usually known a moment later.
+REDIRECT_RETRY_MS = 50
 
 SESSIONS_MAX = 10_000
 DRAIN_REASON_LENGTH_MAX = 256

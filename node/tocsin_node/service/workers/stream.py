@@ -60,8 +60,8 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-QUIET_PULSES_MAX = 4  # a worker found silent in this many checks (pulses) gets no runs
-SILENT_PULSES_MAX = 10  # after this many silent pulses, its session is closed
+QUIET_PULSES_MAX = 4  # a worker that is silent in this many checks in a row gets no runs
+SILENT_PULSES_MAX = 10  # after this many such checks, its session is closed
 SHARED_BYTES_MAX = 256 * 1024  # no more frames are added to a combined frame of this size
 FRAMES_MAX = 1_000  # most unsent frames; above this, the session is closed
 UNBLOCK_AFTER_S = 1.0  # time to send the last frames before the call is cancelled
@@ -89,7 +89,7 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
-        # Whether the worker's Hello says that it reads grouped assignments, and per-run columns.
+        # Which compact forms of assignments the worker supports; see `put_assignments`.
         self._reads_groups = self._reads_columns = False
         self._reads_confirmations = False
         self._shards: dict[int, Shard] = {}  # the list of shards that the worker was last sent
@@ -257,7 +257,10 @@ class SessionStream:
             self._session.quiet = True
 
     def _follow_shards(self, session: Session, *, send: bool = True) -> None:
-        """Sends the list of shards. The first time, it also starts sending Backlog frames."""
+        """Sends the worker the list of shards.
+
+        After the first call, the worker is also told whether runs wait for it in this shard.
+        """
         is_first, self._shards = not self._shards, dict(self._service.replica.state.sharding.shards)
         if session.reads_shards and self._shards:
             if send:
@@ -403,7 +406,10 @@ class SessionStream:
         ]
 
     def _welcome(self, hello: worker_pb2.Hello, renewals: list[bool]) -> worker_pb2.Welcome:
-        """Lists the worker's leases as kept or lost. A renewed one may have ended since."""
+        """Builds the Welcome, which tells the worker which leases it has kept and which it lost.
+
+        A lease that was just renewed is checked again, because it may have ended since.
+        """
         replica = self._service.replica
         welcome = worker_pb2.Welcome(
             node_id=replica.engine.node_id,
