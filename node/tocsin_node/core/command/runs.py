@@ -116,7 +116,10 @@ class FailUnmet(Command, frozen=True, tag=101):
 
 
 class MoveRuns(Command, frozen=True, tag=19):
-    """Restarts waiting runs with their job's definition, if its queue or handler has changed."""
+    """Gives waiting runs their job's current definition, if that has another queue or handler.
+
+    Such a run gets all its attempts again.
+    """
 
     request: RequestKey
     names: tuple[str, ...]

@@ -1,8 +1,9 @@
 """Carries the state of namespaces from one shard's `State` to another's.
 
-The source calls `export`, and `purge_step` after the release. The target calls `stage` for each
-piece, then `verify`, and then `install_step` or `discard`. All but `export` run inside `apply`.
-declared.py says what belongs to a namespace.
+The source splits that state into pieces with `export`, and deletes it with `purge_step` once it has
+handed the namespaces over. The target calls `stage` for each piece, then `verify`, and then
+`install_step` or `discard`. All but `export` run while a log entry is applied. declared.py says
+what belongs to a namespace.
 """
 
 from tocsin_node.core.rules.sharding.halts import excuse

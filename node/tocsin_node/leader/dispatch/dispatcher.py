@@ -91,7 +91,10 @@ class Dispatcher(LeaderLoop):
         return self._placement.ready.oldest_due_time_ms()
 
     def knows(self, run: str) -> bool:
-        """Whether a waiting run is queued, delayed, blocked, being granted, or not for a worker."""
+        """Whether the dispatcher tracks a waiting run, or the run needs no worker yet.
+
+        False means that the run was overlooked. A parent, or a run that awaits needs, needs none.
+        """
         stored = self._replica.state.runs.get(run)
         is_not_for_workers = stored is not None and (stored.awaits_needs or stored.is_parent)
         return self._placement.place_of(run) is not NOWHERE or is_not_for_workers

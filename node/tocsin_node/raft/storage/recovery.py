@@ -23,12 +23,12 @@ from tocsin_node.raft.storage.watermark import WatermarkFile
 
 @dataclass
 class Recovery:
-    """The log as its segments hold it. The methods raise JournalDamaged or OSError.
+    """Rebuilds the Raft log from its segment files. The methods raise JournalDamaged or OSError.
 
     Attributes:
         size: bytes of records in the last segment that has a complete header.
-        tail: the segment to continue writing: its path, seed, header size and file size, and why
-            its end is torn, if it is. None if a new segment is needed.
+        tail: the segment to append to, as (path, checksum seed, header size, file size, why its
+            last write is incomplete, if it is). None if a new segment is needed.
     """
 
     folder: Path
