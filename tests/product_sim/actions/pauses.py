@@ -15,6 +15,15 @@ async def pause(sim, job):
     await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.5)
 
 
+@uses("parts", "each_host")
+async def skip_at_once(sim, job):
+    """Starts a run, and at once drops whatever else has piled up."""
+    await trigger(sim, job)
+    await asyncio.sleep(sim.rng.random() * 0.2)
+    await sim.user_of(job).pause_job(job, hold=True)
+    await sim.user_of(job).resume_job(job, skip=True)
+
+
 async def pause_until(sim, job):
     until = sim.now() + timedelta(seconds=sim.lasting(sim.rng.uniform(2, 6)))
     await sim.user_of(job).pause_job(job, hold=sim.rng.random() < 0.5, until=until)
@@ -39,4 +48,4 @@ async def pause_queue(sim, job):
     await admin.resume_queue(queue)
 
 
-ACTIONS = (pause, pause, pause_until, trigger_during_hold, pause_queue)
+ACTIONS = (pause, skip_at_once, pause_until, trigger_during_hold, pause_queue)

@@ -1,0 +1,128 @@
+"""The product simulation finds the faults of release 0.3.0 again when their fixes are removed.
+
+It uses random seeds alone. Each mutant names the check that must notice it, so that no other
+failure can pass for it.
+"""
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.product_sim.simulation import play
+from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core.rules import backfill, children, dependants, holds, parents, runs
+from tocsin_node.core.store.results import ResultReader
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.service.jobs import _pauses
+from tocsin_node.service.jobs._backfills import Backfills
+
+SEEDS_MAX = 1_000
+
+
+def _by(*checks):
+    def play_seed(seed):
+        try:
+            play(seed)
+        except Violation as violation:
+            print(violation)
+            if any(f" {check}: " in str(violation) for check in checks):
+                raise
+
+    return seeds(play_seed, SEEDS_MAX)
+
+
+MUTATIONS = (
+    Mutation(
+        "a run after two jobs of one batch is lost",
+        dependants._unused_name,
+        "state.schema < 7",
+        "True",
+        noticed_by=_by("After"),
+    ),
+    Mutation(
+        "a read changes the count of delayed runs",
+        RunIndex.queued,
+        "later = 0 if self.deferred is None else self.deferred.count_above(now_ms)",
+        # The latest time that anybody has asked about stays in force, as if earlier ones were gone.
+        "seen = RunIndex.queued.__dict__.setdefault(id(self.deferred), [self.deferred, 0])\n"
+        "    seen[1] = max(seen[1], now_ms)\n"
+        "    later = 0 if self.deferred is None else self.deferred.count_above(seen[1])",
+        noticed_by=_by("Replicas"),
+    ),
+    Mutation(
+        "a restored replica cancels a backfill's runs in another order",
+        backfill._cancel_runs,
+        "state.schema >= 7",
+        "False",
+        noticed_by=_by("Replicas"),
+    ),
+    Mutation(
+        "running one time again marks the times that its run covered",
+        ResultReader.at,
+        "_covering_result(self._state, job, _nominal_ms(found.run))",
+        "self._own(_nominal_ms(found.run), ran=True)",
+        noticed_by=_by("Ledger", "Needs"),
+    ),
+    Mutation(
+        "a backfill revives a lapsed run with its old definition and times",
+        backfill.backfill_runs,
+        "state.schema >= 7 and checks.ended(old)",
+        "False",
+        noticed_by=_by("Executions"),
+    ),
+    Mutation(
+        "a retry on another queue succeeds without running",
+        children.may_take,
+        "state.schema < 7",
+        "True",
+        noticed_by=_by("Successes"),
+    ),
+    Mutation(
+        "a retry ignores the current rules of parameters",
+        runs.cannot_change_definition,
+        "state.schema < 7",
+        "True",
+        noticed_by=_by("Executions"),
+    ),
+    Mutation(
+        "resume --skip stops running parts",
+        _pauses.drop_held,
+        "running = _running_parents(state, job)",
+        "running, started = set(), filter(state.families.started.__contains__, names)\n"
+        "    if held := tuple(run for run in started if holds.is_held(state, state.runs[run])):\n"
+        "        await replica.execute(CancelRuns(anonymous, held, SKIPPED), timeout=timeout)",
+        noticed_by=_by("Cancellations"),
+    ),
+    Mutation(
+        "a trigger cannot pass held children",
+        holds.can_pass,
+        "state.schema < 7",
+        "True",
+        noticed_by=_by("Progress"),
+    ),
+    Mutation(
+        "one slow host cancels its parent",
+        parents.end_children,
+        "and hosts.is_on_schedule(run)",
+        "and False",
+        noticed_by=_by("Cancellations"),
+    ),
+    Mutation(
+        "a backfill cannot be cancelled once all its runs exist",
+        Backfills.CancelBackfill,
+        "change is None and not any(map(caller.operates, jobs))",
+        "change is None",
+        noticed_by=_by("Backfills"),
+    ),
+    Mutation(
+        "cancelling a backfill cancels another team's runs",
+        Backfills.CancelBackfill,
+        "filter(caller.operates, jobs - {name})",
+        "jobs - {name}",
+        noticed_by=_by("Cancellations"),
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)
