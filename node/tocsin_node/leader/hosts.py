@@ -23,7 +23,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 GRACE_MS = 5_000  # a host is absent after this long without a session; allows for elections
 PAUSE_MS = 50  # minimum sleep between passes, so that one pass handles a burst of changes
 BATCH_MAX = 250
-# Most workers per pass that are told to reconnect once a full roster has room, as they all compete
+# Most workers that one pass asks to reconnect once a full roster has room, since they all compete
 # for that room.
 REJOINS_MAX = 20
 
