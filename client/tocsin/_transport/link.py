@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 
 SUSPECT_AFTER = 1.0  # seconds of silence before other nodes are asked who leads
 RECONNECT_AFTER = 2.0  # seconds of failures before the connection is replaced
+# A timer that fires this many seconds late shows that this process is short of CPU, so the response
+# may be waiting unread. Searching and reconnecting would add load, so a wait is extended instead.
+OWN_LAG = 0.25
+EXTENSIONS_MAX = 5  # per wait, each by SUSPECT_AFTER
 
 
 class Superseded(Exception):
@@ -107,16 +111,26 @@ class Link:
         loop = asyncio.get_running_loop()
         wait = asyncio.timeout(None)
         timer: asyncio.TimerHandle
+        extensions = 0
+
+        def is_own_lag() -> bool:
+            nonlocal extensions
+            is_late = loop.time() - timer.when() > OWN_LAG
+            extensions += is_late
+            return is_late and extensions <= EXTENSIONS_MAX
 
         def suspect() -> None:
             nonlocal timer
+            if is_own_lag():
+                timer = loop.call_later(SUSPECT_AFTER, suspect)
+                return
             self._suspect(wait)
             if limited:
                 timer = loop.call_later(retry.TRY_TIMEOUT - SUSPECT_AFTER, give_up)
 
         def give_up() -> None:
             nonlocal timer
-            if self.is_live_leader():
+            if self.is_live_leader() or is_own_lag():
                 timer = loop.call_later(SUSPECT_AFTER, give_up)
             elif wait in self._waits:
                 self._waits.remove(wait)
