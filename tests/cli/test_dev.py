@@ -1,6 +1,8 @@
 """`tocsin dev` as a real process."""
 
+import asyncio
 import contextlib
+import gc
 import json
 import os
 import socket
@@ -18,6 +20,7 @@ from tocsin._transport.addresses import split_address
 from tocsin.cli import cli
 from tocsin.cli._reload import Watch
 from tocsin.errors import NotAllowed
+from tocsin_node.cli import dev as dev_command
 
 TOCSIN = [sys.executable, "-m", "tocsin"]
 
@@ -191,3 +194,14 @@ def test_a_file_that_is_rewritten_with_the_same_content_has_not_changed(tmp_path
     assert (watch.changed(), watch.changed()) == ("", "")
     path.write_text("VERSION = 2\n")
     assert (watch.changed(), watch.changed()) == ("", os.path.relpath(path))
+
+
+def test_an_interrupt_while_a_run_is_printed_logs_nothing(monkeypatch, caplog):
+    async def interrupted(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(dev_command, "_print_runs", interrupted)
+    with contextlib.suppress(KeyboardInterrupt):
+        asyncio.run(dev_command._supervise(None, lambda uses: None, 0))
+    gc.collect()
+    assert not caplog.records

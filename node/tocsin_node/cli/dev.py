@@ -280,6 +280,8 @@ async def _supervise(
     waiting: set[tuple[str, str]] = set()
     uses: set[tuple[str, str]] = set()  # Only `step` changes it while its thread runs.
     watch = asyncio.create_task(_print_runs(settings, revision, waiting))
+    # Ctrl-C can be raised inside this task. Read its exception, or asyncio would log a traceback.
+    watch.add_done_callback(lambda task: task.cancelled() or task.exception())
     while not watch.done():
         uses |= waiting
         waiting.clear()
