@@ -109,7 +109,7 @@ def _record_starts(segment: bytes, at: int) -> bool:
 
 def _is_idle(member, values: dict[str, str]) -> bool:
     snapshots = member.engine._snapshots
-    return member.values == values and not (snapshots._busy or snapshots._aside_count)
+    return member.values == values and not (snapshots._busy or snapshots._thread_tasks)
 
 
 async def _propose(group: EngineCluster, key: str, value: str):
