@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Sequence
 from datetime import date
 from typing import Any
 
@@ -32,12 +33,8 @@ def fits(run: Run, spec: JobSpec) -> bool:
     values = msgspec.json.decode(run.origin.params or b"{}")
     arguments = {} if spec.handler in BUILT_IN_HANDLERS else _arguments(run)
     declared = {param.name for param in run.template.params}
-    current = {param.name for param in spec.params}
-    removed = [param for param in run.template.params if param.name not in current]
-    if current - declared and any(_was_given(param, values) for param in removed):
-        # A parameter that the trigger set is gone, and another is new. If that is a rename, the new
-        # parameter's default would silently replace the trigger's value.
-        return False
+    if _seems_renamed(run.template.params, spec.params, values):
+        return False  # the new parameter's default would silently replace the trigger's value
     for param in spec.params:
         text = _text(values[param.name]) if param.name in values else param.default
         if text is None or (value := allowed(param, text)) is None:
@@ -51,6 +48,18 @@ def fits(run: Run, spec: JobSpec) -> bool:
 def required(spec: JobSpec) -> str:
     """The name of the first parameter that has no default; "" if there is none."""
     return next((param.name for param in spec.params if param.default is None), "")
+
+
+def _seems_renamed(old: Sequence[Param], new: Sequence[Param], values: dict[str, object]) -> bool:
+    """Whether a parameter that the trigger set is gone, and a new one has its type and default."""
+    kept = {param.name for param in old} & {param.name for param in new}
+    added = {(param.type, param.default) for param in new if param.name not in kept}
+    return any(
+        param.name not in kept
+        and (param.type, param.default) in added
+        and _was_given(param, values)
+        for param in old
+    )
 
 
 def _was_given(param: Param, values: dict[str, object]) -> bool:
