@@ -396,7 +396,9 @@ class Job(_message.Message):
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
+    CATCHUP_RUN_COUNT_FIELD_NUMBER: _builtins.int
     PARAMS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -510,6 +512,8 @@ class Job(_message.Message):
     """Output only. The number of occurrences from the pause that a resume would make due now. Only
     GetJob sets it.
     """
+    catchup_run_count: _builtins.int
+    """Output only. The number of runs for those occurrences. It is lower if a run would cover several."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """At most 16. A job without schedules runs only on demand. A time that several schedules name is
@@ -665,6 +669,12 @@ class Job(_message.Message):
         job with a schedule or `after` needs a default for each. Not allowed with `notify`.
         """
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Output only. Likely mistakes in the definition that was sent, as text. Only CreateJob and
+        UpdateJob set it, also with `validate_only`.
+        """
+
     def __init__(
         self,
         *,
@@ -734,11 +744,13 @@ class Job(_message.Message):
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         held_run_count: _builtins.int = ...,
         catchup_count: _builtins.int = ...,
+        catchup_run_count: _builtins.int = ...,
         params: _abc.Iterable[Global___Param] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -759,6 +771,7 @@ class Param(_message.Message):
     MINIMUM_FIELD_NUMBER: _builtins.int
     MAXIMUM_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
+    TODAY_ZONE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. 1 to 63 characters from `[a-z0-9_]`, starting with a letter, and not `ctx`."""
     type: Global___ParamType.ValueType
@@ -771,6 +784,11 @@ class Param(_message.Message):
     """The inclusive upper bound of an integer or number."""
     description: _builtins.str
     """What it is for. At most 256 characters."""
+    today_zone: _builtins.str
+    """If set, a date defaults to the day of the run's nominal time, or else of its due time, in this
+    IANA time zone. Empty means the zone of the job's first schedule, or UTC. Not with `default` or
+    `choices`. Needs command schema 7.
+    """
     @_builtins.property
     def choices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The only values allowed, at most 100. Default: any."""
@@ -785,10 +803,11 @@ class Param(_message.Message):
         minimum: _builtins.float | None = ...,
         maximum: _builtins.float | None = ...,
         description: _builtins.str = ...,
+        today_zone: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "default", b"default", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "_today_zone", b"_today_zone", "default", b"default", "maximum", b"maximum", "minimum", b"minimum", "today_zone", b"today_zone"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "choices", b"choices", "default", b"default", "description", b"description", "maximum", b"maximum", "minimum", b"minimum", "name", b"name", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "_today_zone", b"_today_zone", "choices", b"choices", "default", b"default", "description", b"description", "maximum", b"maximum", "minimum", b"minimum", "name", b"name", "today_zone", b"today_zone", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default: _TypeAlias = _typing.Literal["default"]  # noqa: Y015
     _WhichOneofArgType__default: _TypeAlias = _typing.Literal["_default", b"_default"]  # noqa: Y015
@@ -796,12 +815,16 @@ class Param(_message.Message):
     _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
     _WhichOneofReturnType__minimum: _TypeAlias = _typing.Literal["minimum"]  # noqa: Y015
     _WhichOneofArgType__minimum: _TypeAlias = _typing.Literal["_minimum", b"_minimum"]  # noqa: Y015
+    _WhichOneofReturnType__today_zone: _TypeAlias = _typing.Literal["today_zone"]  # noqa: Y015
+    _WhichOneofArgType__today_zone: _TypeAlias = _typing.Literal["_today_zone", b"_today_zone"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__default) -> _WhichOneofReturnType__default | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__maximum) -> _WhichOneofReturnType__maximum | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__minimum) -> _WhichOneofReturnType__minimum | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__today_zone) -> _WhichOneofReturnType__today_zone | None: ...
 
 Global___Param: _TypeAlias = Param  # noqa: Y015
 
@@ -1193,6 +1216,7 @@ class Need(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     IGNORE_SKIPPED_FIELD_NUMBER: _builtins.int
     FAIL_FAST_FIELD_NUMBER: _builtins.int
+    SAME_DAY_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The upstream job, as `{namespace}/{job}`, or `{job}` in the same namespace. It must exist and
     have a schedule when the need is added, and must not create a cycle.
@@ -1203,6 +1227,11 @@ class Need(_message.Message):
     """Do not wait for upstream times that were skipped or missed."""
     fail_fast: _builtins.bool
     """Fail the run as soon as a needed run fails or is cancelled. Default: wait for its retry."""
+    same_day: _builtins.bool
+    """Match by calendar day in the zone of the job's first schedule. The window is the run's whole
+    day, and any days since that of the previous nominal time. `offset` must be whole days. Needs
+    command schema 7.
+    """
     @_builtins.property
     def offset(self) -> _duration_pb2.Duration:
         """Moves the window later, or earlier if negative, by up to 31 days. Whole days are calendar days
@@ -1217,10 +1246,11 @@ class Need(_message.Message):
         offset: _duration_pb2.Duration | None = ...,
         ignore_skipped: _builtins.bool = ...,
         fail_fast: _builtins.bool = ...,
+        same_day: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fail_fast", b"fail_fast", "ignore_skipped", b"ignore_skipped", "job", b"job", "offset", b"offset", "only_last", b"only_last"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fail_fast", b"fail_fast", "ignore_skipped", b"ignore_skipped", "job", b"job", "offset", b"offset", "only_last", b"only_last", "same_day", b"same_day"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1437,6 +1467,7 @@ class UpdateJobRequest(_message.Message):
     ALLOW_MISSING_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    RELATED_FIELD_NUMBER: _builtins.int
     allow_missing: _builtins.bool
     """Create the job if it does not exist."""
     request_id: _builtins.str
@@ -1451,6 +1482,12 @@ class UpdateJobRequest(_message.Message):
         one.
         """
 
+    @_builtins.property
+    def related(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
+        """Up to 32 definitions that are about to be stored. They affect only `Job.warnings`, which assumes
+        their schedules, `needs` and `after` instead of the stored ones, or of those in `job`.
+        """
+
     def __init__(
         self,
         *,
@@ -1458,10 +1495,11 @@ class UpdateJobRequest(_message.Message):
         allow_missing: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
+        related: _abc.Iterable[Global___Job] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
