@@ -39,6 +39,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
             "max_queued_requests",
         ),
     },
+    7: {"Need": ("same_day",), "Param": ("today_zone",)},
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

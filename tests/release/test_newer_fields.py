@@ -15,12 +15,12 @@ EXEMPT = {
     "output only": """
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
-        Token.reinstate_until_time
+        Token.reinstate_until_time Job.catchup_run_count Job.warnings
     """,
     "it only shapes the answer to a read": """
         GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
-        GetDiagnosticsRequest.compare_states
+        GetDiagnosticsRequest.compare_states UpdateJobRequest.related
     """,
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
