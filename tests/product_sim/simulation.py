@@ -36,6 +36,8 @@ def play(seed, *, checks=CHECKS, script=None, limits=None, verbose=False):
 class Simulation(simulation.Simulation):
     package = "tests.product_sim"
     history_type = History
+    cluster_type = site.SecuredCluster
+    replicas_type = Replicas
     expected_errors = ("alarm:", "alert:")  # a full limit raises both
 
     def __init__(self, seed, checks, verbose, limits=None):
@@ -88,8 +90,8 @@ class Simulation(simulation.Simulation):
 
     def start(self):
         self.note(f"features {self.features}, limits {self.limits}")
-        self.cluster = site.SecuredCluster(self)
-        self.replicas = Replicas(self)
+        self.cluster = self.cluster_type(self)
+        self.replicas = self.replicas_type(self)
         self.endpoint = Endpoint(self, Loop(self))
         self.users["admin"] = User(self, "admin", site.ROOT_TOKEN)
         self.do(_onboard)

@@ -13,19 +13,22 @@ from tocsin_node.server import Server
 class Node:
     """One life of a node."""
 
-    def __init__(self, sim, log, node_id, host=None):
+    engine_type = SlowEngine
+
+    def __init__(self, sim, log, node_id, host=None, *, config=None, zones=None):
         self.id = node_id
         self.loop = Loop(sim)
         self.endpoint = Endpoint(sim, self.loop)
         self.dead = False
         self.silent = False  # its machine is gone too, so nothing refuses connections
         self.server = Server(
-            sim.config,
+            config or sim.config,
             node_id,
             on_fatal=sim.crashed,
             clock=SharedClock(host or Host(sim.world)),
-            make_engine=lambda replica: SlowEngine(log, node_id, replica, self.loop),
+            make_engine=lambda replica: self.engine_type(log, node_id, replica, self.loop),
             dial=self.endpoint.dial,
+            zones=zones,
         )
         self.group = self.server.group
         self.port = Port(self.server.interceptor)
@@ -33,9 +36,10 @@ class Node:
 
 
 class SchedulerSimCluster:
-    def __init__(self, sim):
+    def __init__(self, sim, config=None):
         self._sim = sim
-        self.addresses = dict(sim.config.api_addresses())
+        self.config = config or sim.config
+        self.addresses = dict(self.config.api_addresses())
         self.log = SlowLog(sim, list(self.addresses))
         self.nodes = {node_id: self._start(node_id) for node_id in self.addresses}
         self._ids = {address: node_id for node_id, address in self.addresses.items()}
@@ -63,12 +67,16 @@ class SchedulerSimCluster:
         self._sim.later(restart_after, self._restart, node.id)
 
     def _start(self, node_id):
-        node = Node(self._sim, self.log, node_id)
-        node.group.replica.subscribe(self._sim.history.applied)
+        node = self._build(node_id)
         self.log.up[node_id] = node.group.engine
         self.log.announce(node.group.engine)
         node.loop.call_soon(node.group.leadership.start)
         node.loop.call_soon(node.server.guard.start)
+        return node
+
+    def _build(self, node_id):
+        node = Node(self._sim, self.log, node_id)
+        node.group.replica.subscribe(self._sim.history.applied)
         return node
 
     def _restart(self, node_id):
