@@ -58,8 +58,8 @@ MUTATIONS = (
     Mutation(
         "running one time again marks the times that its run covered",
         ResultReader.at,
-        "_covering_result(self._state, job, _nominal_ms(found.run))",
-        "self._own(_nominal_ms(found.run), ran=True)",
+        "_covering_result(self._state, job, nominal_ms(found.run))",
+        "self._own(nominal_ms(found.run), ran=True)",
         noticed_by=_by("Ledger", "Needs"),
     ),
     Mutation(

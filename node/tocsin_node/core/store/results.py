@@ -57,15 +57,24 @@ class ResultReader:
         outcome = None if found is None else found.outcome
         result = self._own(time_ms, ran=outcome is Outcome.RUN)
         if result is None and found is not None and outcome is Outcome.COALESCED:
-            return _covering_result(self._state, job, _nominal_ms(found.run))
+            return _covering_result(self._state, job, nominal_ms(found.run))
         return result
+
+    def of_covering_run(self, kept: Range) -> RunState | None:
+        """The result of the times of a coalesced range that have none of their own."""
+        return _covering_result(self._state, self._job, nominal_ms(kept.run))
+
+    def floor_ms(self) -> int:
+        """After this time, a run that is gone and has no stored result succeeded."""
+        state = self._state
+        return _floor_ms(state, self._job) if state.schema >= 6 else self._job.mark_time_ms
 
     def for_ranges(self) -> Callable[[int, Range], RunState | None]:
         """Returns a faster version of `at`, which also takes the ledger range of the time."""
         state, name = self._state, self._job.name
         looked_up = {state.runs[run].nominal_time_ms for run in state.runs_by_job.get(name, ())}
         looked_up.update((state.retention.results.get(name) or Results(name)).times())
-        floor_ms = _floor_ms(state, self._job) if state.schema >= 6 else self._job.mark_time_ms
+        floor_ms = self.floor_ms()
         covering: dict[str, RunState | None] = {}
 
         def result_at(time_ms: int, kept: Range) -> RunState | None:
@@ -246,6 +255,7 @@ def _is_again(run: Run) -> bool:
     return run.cause is Cause.BACKFILL and "~" in run.name
 
 
-def _nominal_ms(run: str) -> int:
+def nominal_ms(run: str) -> int:
+    """The time in the name of a scheduled run."""
     at = datetime.fromisoformat(run.rpartition("/")[2]).astimezone(UTC)
     return int(at.timestamp()) * SECOND_MS

@@ -5,47 +5,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import NamedTuple
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import FINAL_STATES, SCHEDULED_CAUSES, Job, Outcome, Run, RunState
+from tocsin_node.core.model import FINAL_STATES, Job, Run
 from tocsin_node.core.rules import needs
-from tocsin_node.core.rules.calendars import EXCLUDED
-from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import graph
 from tocsin_node.planning.graph import Graph, Member, Span
 from tocsin_node.planning.needs import Judge
+from tocsin_node.planning.states import ORDER, JobStates, TimeState, word
 from tocsin_node.service._convert import put_time
 
 JOBS_DEFAULT, JOBS_MAX = 100, 500
 TIMES_MAX = 2_000  # the limit on nominal times, and on runs, that are examined for one job
 ALL_TIMES_MAX = 50_000
 TIMES_PER_STEP = 32
-
-# When the graph covers several nominal times of one job, they may be in different states. The job
-# shows the state that comes first in this list.
-ORDER = (
-    "failed",
-    "cancelled",
-    "missed",
-    "skipped",
-    "paused",
-    "retry_wait",
-    "leased",
-    "waiting",
-    "pending",
-    "unknown",
-    "not_due",
-    "succeeded",
-    "excluded",
-)
-
-
-class _Found(NamedTuple):
-    state: str
-    time_ms: int
-    run: Run | None = None
 
 
 def fill(
@@ -61,7 +34,7 @@ def fill(
         node = proto.nodes.add(job=job.name, level=member.level, omitted_count=member.omitted)
         node.needs.extend(each.job for each in spec.needs if each.job in found.members)
         node.after.extend(each.job for each in spec.after if each.job in found.members)
-        results: list[_Found] = []
+        results: list[TimeState] = []
         if found.time_ms is None:
             yield from _newest_run(state, job, at_ms, most, results)
         elif member.span is not None:
@@ -72,7 +45,7 @@ def fill(
 
 
 def _summarise(
-    node: pb.GraphNode, state: State, results: list[_Found], sees: Callable[[str], bool]
+    node: pb.GraphNode, state: State, results: list[TimeState], sees: Callable[[str], bool]
 ) -> None:
     if not results:
         node.state = "no_run"
@@ -91,15 +64,10 @@ def _summarise(
     job = state.job(run.job)
     # An explanation names upstream jobs and their results, so the caller must see all of them.
     if job and all(sees(need.job) for need in (*job.template.needs, *run.template.needs)):
-        if _word(run) == "waiting":
+        if word(run) == "waiting":
             node.reason = Judge(state).explain(run)
         elif needs.unmet_cause(run):
             node.reason = run.reason
-
-
-def _word(run: Run) -> str:
-    is_waiting = run.state is RunState.PENDING and run.awaits_needs
-    return "waiting" if is_waiting else run.state.name.lower()
 
 
 def _runs(state: State, job: Job, most: int) -> Iterator[Run]:
@@ -110,66 +78,44 @@ def _runs(state: State, job: Job, most: int) -> Iterator[Run]:
 
 
 def _newest_run(
-    state: State, job: Job, at_ms: int, most: int, results: list[_Found]
+    state: State, job: Job, at_ms: int, most: int, results: list[TimeState]
 ) -> Iterator[None]:
     for run in _runs(state, job, most):
         if run.create_time_ms <= at_ms:
-            results.append(_Found(_word(run), run.create_time_ms, run))
+            results.append(TimeState(run.create_time_ms, word(run), run))
             return
         yield
 
 
 def _results(
-    state: State, member: Member, span: Span, most: int, results: list[_Found]
+    state: State, member: Member, span: Span, most: int, results: list[TimeState]
 ) -> Iterator[None]:
     """Appends to `results` the job's state at each nominal time in `span`, oldest first.
 
     It stops soon after it has found `most` results.
     """
-    job, runs = member.job, dict[int, Run]()
+    if member.follows:
+        yield from _inherited(state, member.job, span, results)
+        return
+    states = JobStates(state, member.job)
+    yield from states.load(*span)
+    for count, each in enumerate(islice(states.times(*span), most + 1), start=1):
+        results.append(each._replace(run=states.stored_run(each)))
+        if count % TIMES_PER_STEP == 0:
+            yield
+
+
+def _inherited(state: State, job: Job, span: Span, results: list[TimeState]) -> Iterator[None]:
+    runs = dict[int, Run]()
     for count, run in enumerate(_runs(state, job, TIMES_MAX), start=1):
-        period = run.origin.period
-        is_kind = run.origin.inherited if member.follows else run.cause in SCHEDULED_CAUSES
-        if is_kind and period and period.from_ms <= span.last_ms and span.first_ms <= period.to_ms:
+        period = run.origin.inherited
+        if period and period.from_ms <= span.last_ms and span.first_ms <= period.to_ms:
             other = runs.setdefault(period.nominal_time_ms, run)
             runs[period.nominal_time_ms] = max(other, run, key=_recency)
         if count % (8 * TIMES_PER_STEP) == 0:
             yield
-    if member.follows:
-        results.extend(_Found(_word(run), ms, run) for ms, run in sorted(runs.items()))
-        return
-    after_ms, reader = span.first_ms - 1, ResultReader(state, job)
-    while len(results) <= most and (
-        part := graph.times(state, job, after_ms, span.last_ms, TIMES_PER_STEP)
-    ):
-        results.extend(filter(None, (_at(state, job, reader, ms, runs.get(ms)) for ms in part)))
-        after_ms = part[-1]
-        if after_ms <= job.anchor_time_ms:  # Before the job existed, only backfills count.
-            later = (ms for ms in runs if after_ms < ms <= job.anchor_time_ms)
-            after_ms = min(later, default=job.anchor_time_ms + 1) - 1
-        yield
+    results.extend(TimeState(ms, word(run), run) for ms, run in sorted(runs.items()))
 
 
 def _recency(run: Run) -> tuple[bool, int]:
     return run.state not in FINAL_STATES, run.end_index
-
-
-def _at(
-    state: State, job: Job, reader: ResultReader, time_ms: int, run: Run | None
-) -> _Found | None:
-    """The result of one time; None if it predates the job and never ran."""
-    kept, result = state.ledger[job.name].range_at(time_ms), reader.at(time_ms)
-    if run is None and kept is not None and kept.outcome is Outcome.COALESCED:
-        run = state.runs.get(kept.run)
-    if run is not None and (run.state is result or kept is None):
-        return _Found(_word(run), time_ms, run)
-    if result is not None:
-        return _Found(result.name.lower(), time_ms)
-    if kept is not None and kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
-        word = "excluded" if kept.reason == EXCLUDED else kept.outcome.name.lower()
-        return _Found(word, time_ms)
-    if kept is None and time_ms <= job.anchor_time_ms:
-        return None
-    if kept is None and time_ms > job.mark_time_ms:
-        return _Found("paused" if job.paused else "not_due", time_ms)
-    return _Found("unknown", time_ms)
