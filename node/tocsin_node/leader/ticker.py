@@ -44,6 +44,7 @@ READ_STEP = 500  # jobs read between two checks of the time slice
 SKIPS_MAX = 500  # a pass ends after skipping this many jobs that are not due or cannot be planned
 NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
+ROOM_CHECK_MS = 1_000  # between checks whether a job that was refused for a limit has room
 REPLANS_MAX = 500  # planning retries per pass, so that they do not delay other jobs
 
 Step = Fires | ReplanJob | ReplanZones
@@ -83,6 +84,8 @@ class Ticker(LeaderLoop):
         self._unplannable: dict[str, Job] = {}
         # When to retry each unplannable job, on the monotonic clock, earliest first.
         self._replan_ms: dict[str, int] = {}
+        # When to check for room again, for each job that was refused for a limit; earliest first.
+        self._room_check_ms: dict[str, int] = {}
         self._tzdata_warned = False  # the warning about old tzdata was logged in this term
         self._full = False  # the cluster's limit of pending runs is reached
         # counts fired or replanned jobs, to tell a busy ticker from a stuck one
@@ -105,6 +108,7 @@ class Ticker(LeaderLoop):
         self._in_flight.clear()
         self._unplannable.clear()
         self._replan_ms.clear()
+        self._room_check_ms.clear()
         self._tzdata_warned = False
         self._full = False
 
@@ -169,6 +173,7 @@ class Ticker(LeaderLoop):
         """Plans up to `most` decisions together, so that more jobs can share a `Fires` command."""
         now_ms = self._replica.clock.now_ms()
         self._release_retries()
+        self._release_jobs_with_room()
         self._read(now_ms)
         if self._read_ms <= now_ms:
             return []  # the most urgent job may not have been read yet
@@ -306,6 +311,8 @@ class Ticker(LeaderLoop):
                 job = self._replica.state.job(name)
                 if job is not None and rejected.reason not in _TRANSIENT:
                     self._skip(job, f"its plan was rejected: {rejected.message}")
+                    if rejected.reason is Reason.QUOTA_EXCEEDED:
+                        self._check_room_later(name)
             if any(rejected.reason is Reason.NOT_DUE for _, rejected in refused):
                 await asyncio.sleep(NOT_DUE_MS / 1_000)
         except RaftError as error:
@@ -337,6 +344,24 @@ class Ticker(LeaderLoop):
                 self._replan_ms[name] = elapsed_ms + REPLAN_MS  # a retry would fail again
             else:
                 self._unplannable.pop(name, None)
+                self._enqueue((name,))
+
+    def _check_room_later(self, name: str) -> None:
+        self._room_check_ms.setdefault(name, self._replica.clock.elapsed_ms() + ROOM_CHECK_MS)
+
+    def _release_jobs_with_room(self) -> None:
+        """Stops skipping the jobs that were refused for a backlog which has since shrunk."""
+        state, elapsed_ms = self._replica.state, self._replica.clock.elapsed_ms()
+        for name, check_ms in list(islice(self._room_check_ms.items(), REPLANS_MAX)):
+            if check_ms > elapsed_ms:
+                break
+            del self._room_check_ms[name]
+            if name not in self._unplannable:
+                continue
+            if capacity.is_near_ceiling(state) and capacity.upstream_refusal(state, name):
+                self._check_room_later(name)
+            else:
+                del self._unplannable[name]
                 self._enqueue((name,))
 
     def _clear_alerts(self, changes: Changes) -> None:

@@ -56,7 +56,7 @@ async def test_a_worker_outage_does_not_stop_other_teams_or_their_alerts(tmp_pat
 
 
 async def test_an_upstream_job_waits_near_the_ceiling_and_then_catches_up(tmp_path, monkeypatch):
-    monkeypatch.setattr("tocsin_node.leader.ticker.REPLAN_MS", 100)
+    monkeypatch.setattr("tocsin_node.leader.ticker.REPLAN_MS", 3_600_000)  # room alone is enough
     async with cluster(tmp_path, "{pending_runs: 16}") as teams:
         root, state = teams.root, teams.server.group.replica.state
         for name in ("red/flood", "blue/flood"):
