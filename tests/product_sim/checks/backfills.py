@@ -22,7 +22,8 @@ class Backfills(Check):
         if request.again:
             times = nominal_times(life.definition, ms(request.from_time) - 1, life.mark_ms)
         else:
-            times = [time for time, run in life.times.items() if run is None]
+            left_out = (time for time, run in life.times.items() if run is None)
+            times = [time for time in left_out if life.results.get(time) != "SUCCEEDED"]
         self._owed[request, life] = request.owed = {t for t in times if includes(request, t)}
         if request.again and request.downstream:
             for other in self.history.jobs.values():
@@ -43,6 +44,12 @@ class Backfills(Check):
         for (request, owner), times in self._owed.items():
             if owner is life or request.name == life.name:
                 times.clear()
+
+    def ended(self, run):
+        """A time that has succeeded through `--again` needs no backfill."""
+        for (request, owner), times in self._owed.items():
+            if owner is run.life and run.state == "SUCCEEDED" and not request.again:
+                times -= set(run.times)
 
     def retried(self, run, before, previous_definition):
         for (request, owner), times in self._owed.items():

@@ -14,8 +14,8 @@ TICKS_MAX = 3  # for which a run may wait with its needs met
 def needed_times(life, times, need, upstream):
     """The upstream times that the times of a job need, as one set for each reading of the manual.
 
-    It does not say which schedule gives the previous time after an edit, nor whether a time counts
-    that an upstream job has only in a `backfill --again` under a new schedule.
+    It does not say which schedule gives the previous time after an edit, or the times before the
+    upstream job existed, nor whether a time counts that it has only in a `backfill --again`.
     """
     first_ms, last_ms = min(times), max(times)
     periods = filter(None, map(period_ms, life.definitions))
@@ -23,13 +23,14 @@ def needed_times(life, times, need, upstream):
     starts.update(sorted(time for time in life.times if time < first_ms)[-1:])
     scheduled = {*upstream.times, *upstream.undecided(last_ms)}
     # Times before the upstream job existed are not required, but they do fill a window.
-    scheduled.update(
-        nominal_times(upstream.definitions[0], first_ms - 9_000, upstream.first_mark_ms)
-    )
+    earlier = [
+        set(nominal_times(definition, first_ms - 9_000, upstream.first_mark_ms))
+        for definition in (upstream.definitions[0], upstream.definition)
+    ]
     repeated = {time for run in upstream.runs for time in run.times}
     readings = []
-    for start_ms, every in itertools.product(starts, (scheduled, scheduled | repeated)):
-        known = sorted(time for time in every if time <= last_ms)
+    for start_ms, before, again in itertools.product(starts, earlier, (set(), repeated)):
+        known = sorted(time for time in scheduled | before | again if time <= last_ms)
         window = [time for time in known if time > start_ms] or known[-1:]
         readings.append(set(window[-1:] if need.only == "last" else window))
     return readings
