@@ -1431,6 +1431,7 @@ class Worker(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_QUEUES_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Its display name, which several processes can share."""
     instance_id: _builtins.str
@@ -1463,6 +1464,10 @@ class Worker(_message.Message):
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The labels in its Hello."""
 
+    @_builtins.property
+    def left_out_queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Its queues whose `each_host` jobs leave it out, because it has no host name."""
+
     def __init__(
         self,
         *,
@@ -1478,10 +1483,11 @@ class Worker(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         lost: _builtins.bool = ...,
         host: _builtins.str = ...,
+        left_out_queues: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat_time", b"last_heartbeat_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
