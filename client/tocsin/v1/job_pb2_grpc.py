@@ -131,6 +131,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
                 _registered_method=True)
+        self.RepairJob = channel.unary_unary(
+                '/tocsin.v1.JobService/RepairJob',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
+                _registered_method=True)
         self.ListStalls = channel.unary_unary(
                 '/tocsin.v1.JobService/ListStalls',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
@@ -291,6 +296,16 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RepairJob(self, request, context):
+        """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
+        upstream first, and then what needs those times. The repair continues in the cluster, and
+        CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
+        command schema 7.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListStalls(self, request, context):
         """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
         counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -404,6 +419,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.CancelBackfill,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.SerializeToString,
+            ),
+            'RepairJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.RepairJob,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.SerializeToString,
             ),
             'ListStalls': grpc.unary_unary_rpc_method_handler(
                     servicer.ListStalls,
@@ -931,6 +951,33 @@ class JobService(object):
             '/tocsin.v1.JobService/CancelBackfill',
             tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RepairJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/RepairJob',
+            tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
             options,
             channel_credentials,
             insecure,

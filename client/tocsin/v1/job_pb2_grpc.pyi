@@ -92,6 +92,12 @@ class JobServiceStub:
     """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
     operator. Running attempts continue.
     """
+    RepairJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]
+    """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
+    upstream first, and then what needs those times. The repair continues in the cluster, and
+    CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
+    command schema 7.
+    """
     ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -164,6 +170,12 @@ class JobServiceAsyncStub(JobServiceStub):
     CancelBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]  # type: ignore[assignment]
     """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
     operator. Running attempts continue.
+    """
+    RepairJob: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]  # type: ignore[assignment]
+    """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
+    upstream first, and then what needs those times. The repair continues in the cluster, and
+    CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
+    command schema 7.
     """
     ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
@@ -348,6 +360,18 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.CancelBackfillResponse, _abc.Awaitable[_job_pb2.CancelBackfillResponse]]:
         """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
         operator. Running attempts continue.
+        """
+
+    @_abc_1.abstractmethod
+    def RepairJob(
+        self,
+        request: _job_pb2.RepairJobRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.RepairJobResponse, _abc.Awaitable[_job_pb2.RepairJobResponse]]:
+        """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
+        upstream first, and then what needs those times. The repair continues in the cluster, and
+        CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
+        command schema 7.
         """
 
     @_abc_1.abstractmethod
