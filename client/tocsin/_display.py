@@ -112,3 +112,8 @@ def escape(text: str, *, keep: str = "") -> str:
         if not char.isprintable() and char not in keep
     }
     return text.translate(table) if table else text
+
+
+def covering(runs: int, times: int) -> str:
+    """Describes merged times, as in "1 run covering 5 times"."""
+    return f"{runs:,} {'run' if runs == 1 else 'runs'} covering {times:,} times"
