@@ -1,4 +1,4 @@
-"""The jobs that a job depends on and that depend on it, with their state for one scheduled time."""
+"""The jobs that a job depends on and that depend on it, with their state by time."""
 
 from __future__ import annotations
 
@@ -57,3 +57,68 @@ class JobGraph:
     previous_time: datetime | None = None
     next_time: datetime | None = None
     nodes: tuple[GraphNode, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class GridCell:
+    """The scheduled times of one job in one day or hour.
+
+    Attributes:
+        state: The state that most needs attention, as in `GraphNode`, or empty without a time. It
+            is `covered` instead of `succeeded` if one run stood for several times.
+        time, run: A time in that state, and its run if that is stored.
+        count, succeeded_count: How many times no calendar excludes, and how many of them are done.
+        truncated: There are more times than were counted. The state takes them all into account.
+        covering_run_count, covered_count: How many runs stand for several times, and how many times
+            they cover in any period.
+        blocked, blocked_by: Whether `run` waits for a time that needs repair, and the failed run.
+        by_due_time: `time` is the due time of a run that has no nominal time.
+    """
+
+    state: str = ""
+    time: datetime | None = None
+    run: str = ""
+    count: int = 0
+    succeeded_count: int = 0
+    truncated: bool = False
+    covering_run_count: int = 0
+    covered_count: int = 0
+    blocked: bool = False
+    blocked_by: str = ""
+    by_due_time: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class GridRow:
+    """One job of a grid.
+
+    Attributes:
+        job: The job's name.
+        level: 0 without an upstream job in the grid, otherwise one more than the highest of those.
+        scheduled: It has a schedule. Otherwise its cells hold its stored runs.
+        cells: One for each column.
+    """
+
+    job: str
+    level: int = 0
+    scheduled: bool = False
+    cells: tuple[GridCell, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobGrid:
+    """The state of jobs by day or hour.
+
+    Attributes:
+        columns: The start of each period, oldest first.
+        end_time: The end of the last period.
+        rows: Linked jobs are adjacent, and each follows its upstream jobs.
+        truncated: `max_jobs` left out some jobs.
+        read_time: The cluster's time when it read the states.
+    """
+
+    columns: tuple[datetime, ...] = ()
+    end_time: datetime | None = None
+    rows: tuple[GridRow, ...] = ()
+    truncated: bool = False
+    read_time: datetime | None = None

@@ -227,6 +227,7 @@ class Client:
     get_usage = _blocking(AsyncClient.get_usage)
     list_demand = _blocking(AsyncClient.list_demand)
     job_graph = _blocking(AsyncClient.job_graph)
+    job_grid = _blocking(AsyncClient.job_grid)
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
     get_demand = _blocking(AsyncClient.get_demand)

@@ -854,6 +854,238 @@ class GraphNode(_message.Message):
 Global___GraphNode: _TypeAlias = GraphNode  # noqa: Y015
 
 @_typing.final
+class GetJobGridRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PERIOD_FIELD_NUMBER: _builtins.int
+    TIME_ZONE_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    MAX_JOBS_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A job, as `{namespace}/{job}`, or `{job}` in the namespace `default`, for the jobs that are
+    linked to it through `needs` and `after`. Or `{namespace}/` for the jobs of a namespace. Required.
+    """
+    period: _builtins.str
+    """The length of a column: `day` or `hour`. Default: `day`."""
+    time_zone: _builtins.str
+    """The IANA time zone in which days and hours begin. Default: UTC."""
+    max_jobs: _builtins.int
+    """How many jobs to return, 1 to 100: the nearest of a pipeline, or the first of a namespace by
+    name. Default: 100.
+    """
+    page_token: _builtins.str
+    """From the previous page of a namespace."""
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """An instant in the first column. There can be 168 columns. Default: 30 days or 24 hours in all."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """An instant in the last column. Default: now. Times in the future are left out."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        period: _builtins.str = ...,
+        time_zone: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        max_jobs: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale_ok: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "max_jobs", b"max_jobs", "name", b"name", "page_token", b"page_token", "period", b"period", "stale_ok", b"stale_ok", "time_zone", b"time_zone", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetJobGridRequest: _TypeAlias = GetJobGridRequest  # noqa: Y015
+
+@_typing.final
+class GetJobGridResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GRID_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """Send as `page_token` to get more jobs of a namespace. Empty on the last page."""
+    @_builtins.property
+    def grid(self) -> Global___JobGrid:
+        """The grid."""
+
+    def __init__(
+        self,
+        *,
+        grid: Global___JobGrid | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["grid", b"grid"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grid", b"grid", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetJobGridResponse: _TypeAlias = GetJobGridResponse  # noqa: Y015
+
+@_typing.final
+class JobGrid(_message.Message):
+    """The state of jobs by period. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COLUMNS_FIELD_NUMBER: _builtins.int
+    END_TIME_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    READ_TIME_FIELD_NUMBER: _builtins.int
+    truncated: _builtins.bool
+    """`max_jobs` left out some jobs."""
+    @_builtins.property
+    def columns(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
+        """The start of each column, oldest first."""
+
+    @_builtins.property
+    def end_time(self) -> _timestamp_pb2.Timestamp:
+        """The end of the last column, exclusive."""
+
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___GridRow]:
+        """Linked jobs are adjacent, and each follows its upstream jobs."""
+
+    @_builtins.property
+    def read_time(self) -> _timestamp_pb2.Timestamp:
+        """The cluster's time when it read the states."""
+
+    def __init__(
+        self,
+        *,
+        columns: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
+        end_time: _timestamp_pb2.Timestamp | None = ...,
+        rows: _abc.Iterable[Global___GridRow] | None = ...,
+        truncated: _builtins.bool = ...,
+        read_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "read_time", b"read_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "end_time", b"end_time", "read_time", b"read_time", "rows", b"rows", "truncated", b"truncated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JobGrid: _TypeAlias = JobGrid  # noqa: Y015
+
+@_typing.final
+class GridRow(_message.Message):
+    """One job of a grid. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    CELLS_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    level: _builtins.int
+    """0 without an upstream job in the grid, otherwise one more than the highest of those."""
+    scheduled: _builtins.bool
+    """It has a schedule. Otherwise its cells hold its stored runs, at the time that they inherit
+    through `after`, or else at their due time.
+    """
+    @_builtins.property
+    def cells(self) -> _containers.RepeatedCompositeFieldContainer[Global___GridCell]:
+        """One for each column."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        level: _builtins.int = ...,
+        scheduled: _builtins.bool = ...,
+        cells: _abc.Iterable[Global___GridCell] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cells", b"cells", "job", b"job", "level", b"level", "scheduled", b"scheduled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GridRow: _TypeAlias = GridRow  # noqa: Y015
+
+@_typing.final
+class GridCell(_message.Message):
+    """The times of one job in one period. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    SUCCEEDED_COUNT_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    COVERING_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    COVERED_COUNT_FIELD_NUMBER: _builtins.int
+    BY_DUE_TIME_FIELD_NUMBER: _builtins.int
+    BLOCKED_FIELD_NUMBER: _builtins.int
+    BLOCKED_BY_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """The state that most needs attention, as in `GraphNode`, or empty if the period has no time. It
+    is `covered` instead of `succeeded` if one run stood for several times.
+    """
+    run: _builtins.str
+    """The run that decides that time, if it is stored."""
+    count: _builtins.int
+    """How many times there are, without those that a calendar excludes."""
+    succeeded_count: _builtins.int
+    """How many of them have succeeded or are covered by a run that succeeded."""
+    truncated: _builtins.bool
+    """There are more times than were counted. The state takes them all into account."""
+    covering_run_count: _builtins.int
+    """How many runs stand for several times, of which some are in this period."""
+    covered_count: _builtins.int
+    """How many times those runs cover, in any period."""
+    by_due_time: _builtins.bool
+    """`time` is the due time of a run that has no nominal time."""
+    blocked: _builtins.bool
+    """`run` waits, directly or not, for a time that needs repair."""
+    blocked_by: _builtins.str
+    """The run that failed, if it is stored and the caller may view it."""
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """A time in that state: the first that has a stored run, or else the first."""
+
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        run: _builtins.str = ...,
+        count: _builtins.int = ...,
+        succeeded_count: _builtins.int = ...,
+        truncated: _builtins.bool = ...,
+        covering_run_count: _builtins.int = ...,
+        covered_count: _builtins.int = ...,
+        by_due_time: _builtins.bool = ...,
+        blocked: _builtins.bool = ...,
+        blocked_by: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "by_due_time", b"by_due_time", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GridCell: _TypeAlias = GridCell  # noqa: Y015
+
+@_typing.final
 class GetChildGridRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -61,6 +61,11 @@ class OverviewServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
                 _registered_method=True)
+        self.GetJobGrid = channel.unary_unary(
+                '/tocsin.v1.OverviewService/GetJobGrid',
+                request_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGridRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGridResponse.FromString,
+                _registered_method=True)
         self.GetChildGrid = channel.unary_unary(
                 '/tocsin.v1.OverviewService/GetChildGrid',
                 request_serializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.SerializeToString,
@@ -109,6 +114,14 @@ class OverviewServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetJobGrid(self, request, context):
+        """Returns the state of each job of a pipeline or namespace in each day or hour. It leaves out jobs
+        that the caller may not view, and those behind them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetChildGrid(self, request, context):
         """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs.
         """
@@ -143,6 +156,11 @@ def add_OverviewServiceServicer_to_server(servicer, server):
                     servicer.GetJobGraph,
                     request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.SerializeToString,
+            ),
+            'GetJobGrid': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetJobGrid,
+                    request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGridRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGridResponse.SerializeToString,
             ),
             'GetChildGrid': grpc.unary_unary_rpc_method_handler(
                     servicer.GetChildGrid,
@@ -287,6 +305,33 @@ class OverviewService(object):
             '/tocsin.v1.OverviewService/GetJobGraph',
             tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
             tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetJobGrid(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.OverviewService/GetJobGrid',
+            tocsin_dot_v1_dot_overview__pb2.GetJobGridRequest.SerializeToString,
+            tocsin_dot_v1_dot_overview__pb2.GetJobGridResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -47,6 +47,10 @@ class OverviewServiceStub:
     """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
     one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
     """
+    GetJobGrid: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetJobGridRequest, _overview_pb2.GetJobGridResponse]
+    """Returns the state of each job of a pipeline or namespace in each day or hour. It leaves out jobs
+    that the caller may not view, and those behind them.
+    """
     GetChildGrid: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]
     """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
 
@@ -68,6 +72,10 @@ class OverviewServiceAsyncStub(OverviewServiceStub):
     GetJobGraph: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetJobGraphRequest, _overview_pb2.GetJobGraphResponse]  # type: ignore[assignment]
     """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
     one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+    """
+    GetJobGrid: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetJobGridRequest, _overview_pb2.GetJobGridResponse]  # type: ignore[assignment]
+    """Returns the state of each job of a pipeline or namespace in each day or hour. It leaves out jobs
+    that the caller may not view, and those behind them.
     """
     GetChildGrid: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]  # type: ignore[assignment]
     """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
@@ -117,6 +125,16 @@ class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_overview_pb2.GetJobGraphResponse, _abc.Awaitable[_overview_pb2.GetJobGraphResponse]]:
         """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
         one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+        """
+
+    @_abc_1.abstractmethod
+    def GetJobGrid(
+        self,
+        request: _overview_pb2.GetJobGridRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_overview_pb2.GetJobGridResponse, _abc.Awaitable[_overview_pb2.GetJobGridResponse]]:
+        """Returns the state of each job of a pipeline or namespace in each day or hour. It leaves out jobs
+        that the caller may not view, and those behind them.
         """
 
     @_abc_1.abstractmethod

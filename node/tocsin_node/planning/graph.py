@@ -34,7 +34,7 @@ class Span(NamedTuple):
 @dataclass(slots=True)
 class Member:
     job: Job
-    side: int  # -1: upstream of the chosen job; 0: that job; 1: downstream
+    side: int  # -1: upstream of the chosen job; 0: that job, or any side; 1: downstream
     level: int = 0  # greater than that of each of its upstream members
     omitted: int = 0  # direct neighbours on its side that the limit left out
     span: Span | None = None  # None: no time of it matches
@@ -55,7 +55,7 @@ class Graph:
         root = self.members[self.root.name] = Member(self.root, 0)
         yield from self._walk(-1, sees, most - most // 2 if self._below(root.job) else most)
         yield from self._walk(1, sees, most)
-        yield from self._sort()
+        yield from sort_members(self.members)
         sources = [root]
         for source in sources:  # the schedules that start the chosen job
             if not source.job.template.schedules:
@@ -69,6 +69,12 @@ class Graph:
             yield from self._match_upstream()
             yield from self._match_downstream()
 
+    def connect(self, sees: Callable[[str], bool], most: int) -> Iterator[None]:
+        """Finds the nearest `most` jobs of the whole pipeline, without matching their times."""
+        self.members[self.root.name] = Member(self.root, 0)
+        yield from self._walk(0, sees, most)
+        yield from sort_members(self.members)
+
     def _below(self, job: Job) -> list[str]:
         state = self.state
         return [*state.needed_by.get(job.name, ()), *state.dependants.get(job.name, ())]
@@ -76,7 +82,8 @@ class Graph:
     def _walk(self, side: int, sees: Callable[[str], bool], most: int) -> Iterator[None]:
         queue = [self.members[self.root.name]]
         for member in queue:
-            names = upstream_jobs(member.job.template) if side < 0 else self._below(member.job)
+            names = self._below(member.job) if side >= 0 else []
+            names += upstream_jobs(member.job.template) if side <= 0 else ()
             found, nearest = set[str](), list[str]()
             for at in range(0, len(names), NAMES_PER_STEP):
                 part = set(filter(sees, names[at : at + NAMES_PER_STEP])) - found
@@ -88,24 +95,6 @@ class Graph:
             for job in filter(None, map(self.state.job, nearest)):
                 self.members[job.name] = Member(job, side)
                 queue.append(self.members[job.name])
-
-    def _sort(self) -> Iterator[None]:
-        """Orders the members by level. Edits during the walk could even have made a cycle."""
-        waiting = {
-            name: {up for up in upstream_jobs(member.job.template) if up in self.members}
-            for name, member in self.members.items()
-        }
-        ordered: dict[str, Member] = {}
-        level = 0
-        while waiting:
-            ready = sorted(name for name, above in waiting.items() if above <= ordered.keys())
-            for name in ready or [min(waiting)]:
-                del waiting[name]
-                ordered[name] = self.members[name]
-                ordered[name].level = level
-            level += 1
-            yield
-        self.members = ordered
 
     def _choose_time(self, jobs: list[Job], at_ms: int) -> Iterator[None]:
         found = []
@@ -178,6 +167,26 @@ class Graph:
         if (next_ms := following_ms(state, upstream, span.last_ms)) is not None:
             last_ms = max(last_ms, newest_ms(state, job, before(next_ms)) or 0)
         return Span(first_ms, last_ms)
+
+
+def sort_members(members: dict[str, Member]) -> Iterator[None]:
+    """Orders the members by level. Edits during the walk could even have made a cycle."""
+    waiting = {
+        name: {up for up in upstream_jobs(member.job.template) if up in members}
+        for name, member in members.items()
+    }
+    ordered: dict[str, Member] = {}
+    level = 0
+    while waiting:
+        ready = sorted(name for name, above in waiting.items() if above <= ordered.keys())
+        for name in ready or [min(waiting)]:
+            del waiting[name]
+            ordered[name] = members[name]
+            ordered[name].level = level
+        level += 1
+        yield
+    members.clear()
+    members.update(ordered)
 
 
 def _widen(member: Member, span: Span | None) -> None:

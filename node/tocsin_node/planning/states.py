@@ -131,10 +131,14 @@ class JobStates:
 
     def stored_run(self, each: TimeState) -> Run | None:
         """The run that decides a time as it is now, if it is still stored."""
+        run = self._state.runs.get(self.run_name(each))
+        return run if run is not None and (each.run or word(run) == each.state) else None
+
+    def run_name(self, each: TimeState) -> str:
+        """The name of the stored or covering run of a time, or else of its scheduled run."""
         if each.run is not None:
-            return self._state.runs.get(each.run.name)
-        run = self._state.runs.get(f"{self._job.name}/{utc_name(each.time_ms)}")
-        return run if run is not None and word(run) == each.state else None
+            return each.run.name
+        return each.covered_by or f"{self._job.name}/{utc_name(each.time_ms)}"
 
     def singles(self, first_ms: int, last_ms: int) -> list[TimeState]:
         """The times whose state does not follow from the ledger, such as backfilled ones."""

@@ -190,6 +190,7 @@ _ROWS = (
     Method(
         "OverviewService/GetJobGraph", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
+    Method("OverviewService/GetJobGrid", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method(
         "OverviewService/GetChildGrid", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),

@@ -9,7 +9,7 @@ def random_read(rng, sim):
         (
             *(("get_job", job), ("list_jobs",), ("list_runs", job), ("list_stalls",)) * 2,
             *(("audit_jobs", job), ("list_occurrences", job), ("explain", job, sim.now())),
-            *(("job_graph", job), ("get_backfill", job), ("get_usage", team)),
+            *(("job_graph", job), ("job_grid", job), ("get_backfill", job), ("get_usage", team)),
             *(("get_demand", team), ("list_queues",)),
             ("get_run", rng.choice([*sim.history.runs, f"{job}/manual-none"])),
         )

@@ -49,6 +49,11 @@ async def test_a_graph_shows_nothing_of_a_team_that_the_caller_may_not_view(team
     assert [(node.job, node.omitted_count) for node in found.graph.nodes] == [("red/c", 0)]
     assert "blue" not in str(found)
     assert (await red.error("GetJobGraph", name="blue/b")).reason == "PERMISSION_DENIED"
+    assert len((await both.call("GetJobGrid", name="red/c")).grid.rows) == 4
+    grid = (await red.call("GetJobGrid", name="red/c")).grid
+    assert ([row.job for row in grid.rows], grid.truncated) == (["red/c"], False)
+    for name in ("blue/b", "blue/"):
+        assert (await red.error("GetJobGrid", name=name)).reason == "PERMISSION_DENIED"
 
 
 async def test_cancelling_a_backfill_leaves_the_runs_of_another_team(teams):

@@ -21,7 +21,8 @@ ALLOWED = {
             ListIssuers SignIn GetDirectory""",
         TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
-            GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns""",
+            GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns
+            GetJobGrid""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar

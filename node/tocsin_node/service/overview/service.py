@@ -13,7 +13,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import instants_of
-from tocsin_node.planning.graph import Graph
+from tocsin_node.planning.graph import Graph, Member, sort_members
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
 from tocsin_node.service._filters import job_filter
@@ -29,7 +29,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.overview import _graph, _grid, _timeline
+from tocsin_node.service.overview import _graph, _grid, _job_grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
@@ -153,6 +153,41 @@ class OverviewService(ServiceBase):
         steps = graph.build(at_ms, sees, request.max_jobs or _graph.JOBS_DEFAULT)
         for _ in chain(steps, _graph.fill(response.graph, graph, at_ms, sees)):
             await pace.pause_if_expired()
+        return response
+
+    async def GetJobGrid(  # noqa: N802
+        self, request: pb.GetJobGridRequest, context: CallContext
+    ) -> pb.GetJobGridResponse:
+        faults, name = Violations(), request.name
+        if is_namespace := len(name) > 1 and name.endswith("/"):
+            admission.parent(name[:-1], "name", faults, job_allowed=False)
+        else:
+            name = admission.job_name(name, "name", faults)
+        if not 0 <= request.max_jobs <= _job_grid.JOBS_MAX:
+            faults.expected("max_jobs", request.max_jobs, f"1 to {_job_grid.JOBS_MAX}")
+        bounds = _job_grid.columns(request, self._replica.clock.now_ms(), faults)
+        faults.refuse_if_any()
+        _, after = decode_token(request.page_token, "GetJobGrid", name) or (0, "")
+        await self._fresh(request.stale_ok, context)
+        state, pace, response = self._replica.state, self._slices.begin(), pb.GetJobGridResponse()
+        grid, most = response.grid, request.max_jobs or _job_grid.JOBS_MAX
+        members, sees = dict[str, Member](), context.caller.sees
+        if is_namespace:
+            names = chain.from_iterable(_batches(self._names(), [name], after))
+            async for batch in pace.parts(names):
+                jobs = (job for job in map(state.job, batch) if job and not job.template.notify)
+                members.update((job.name, Member(job, 0)) for job in jobs)
+                if len(members) > most:
+                    members, grid.truncated = dict(islice(members.items(), most)), True
+                    response.next_page_token = encode_token((0, max(members)), "GetJobGrid", name)
+                    break
+            steps = sort_members(members)
+        else:
+            steps = Graph(state, require_job(state, name), members).connect(sees, most)
+        now_ms = self._replica.clock.now_ms()
+        for _ in chain(steps, _job_grid.fill(grid, state, members, bounds, now_ms)):
+            await pace.pause_if_expired()
+        grid.truncated |= any(member.omitted for member in members.values())
         return response
 
     async def GetChildGrid(  # noqa: N802

@@ -1,0 +1,117 @@
+"""The grid of jobs by period: checks a request's columns, and sums up each job's times in them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice, pairwise
+
+from tocsin.v1 import overview_pb2 as pb
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import DAY_MS
+from tocsin_node.core.rules.dependants import upstream_jobs
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import periods
+from tocsin_node.planning.graph import Member
+from tocsin_node.planning.states import ORDER, JobStates, Stretch, TimeState
+from tocsin_node.schedule import BadSchedule, load_zone
+from tocsin_node.service._convert import put_time
+
+JOBS_MAX = 100
+COLUMNS_MAX = 168
+COLUMNS_DEFAULT = {"day": 30, "hour": 24}
+COUNTED_MAX = 1_500  # times of one cell
+ALL_COUNTED_MAX = 600_000
+STRETCHES_PER_STEP = 16
+_EARLIEST_MS, _LATEST_MS = 365 * DAY_MS, 2_932_000 * DAY_MS  # the years 1971 and 9997
+
+_ORDER = (*ORDER[: ORDER.index("not_due")], "covered", *ORDER[ORDER.index("not_due") :])
+_RANK = {state: rank for rank, state in enumerate(_ORDER)}
+
+
+def columns(request: pb.GetJobGridRequest, now_ms: int, faults: Violations) -> list[int]:
+    """The start of each column, followed by the end of the last."""
+    period = request.period or "day"
+    if period not in periods.PERIODS:
+        faults.expected("period", period, " or ".join(periods.PERIODS))
+    ends = {}
+    for field in ("from_time", "to_time"):
+        if request.HasField(field):
+            ends[field] = admission.time_ms(getattr(request, field), field, faults)
+            if not _EARLIEST_MS <= ends[field] <= _LATEST_MS:
+                faults.add(field, "expected a time in the years 1971 to 9997")
+    first_ms, last_ms = ends.get("from_time"), ends.get("to_time", now_ms)
+    if first_ms is not None and first_ms > last_ms:
+        faults.add("from_time", "the range starts after its end, which defaults to now")
+    try:
+        zone = load_zone(request.time_zone or "UTC")
+    except BadSchedule:
+        faults.expected("time_zone", request.time_zone, "an IANA name such as Europe/Berlin")
+    faults.refuse_if_any()
+    most = COLUMNS_DEFAULT[period] if first_ms is None else COLUMNS_MAX
+    found = []
+    for time_ms in islice(periods.bounds(period, zone, last_ms), most + 1):
+        found.append(time_ms)
+        if first_ms is not None and time_ms <= first_ms:
+            break
+    if first_ms is not None and found[-1] > first_ms:
+        faults.add("from_time", f"a grid has at most {COLUMNS_MAX} {period}s; shorten the range")
+    return found[::-1]
+
+
+def fill(
+    proto: pb.JobGrid, state: State, members: dict[str, Member], bounds: list[int], now_ms: int
+) -> Iterator[None]:
+    """Adds the columns, and a row for each member."""
+    for start_ms in bounds[:-1]:
+        put_time(proto.columns.add(), start_ms)
+    put_time(proto.end_time, bounds[-1])
+    put_time(proto.read_time, now_ms)
+    most = min(COUNTED_MAX, ALL_COUNTED_MAX // max(1, len(members) * len(proto.columns)))
+    for member in _by_pipeline(members):
+        job = member.job
+        row = proto.rows.add(job=job.name, level=member.level)
+        row.scheduled = bool(job.template.schedules)
+        states = JobStates(state, job)
+        yield from states.load(bounds[0], min(bounds[-1] - 1, now_ms))
+        for start_ms, end_ms in pairwise(bounds):
+            stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
+            yield from _summarise(row.cells.add(), states, stretches)
+
+
+def _by_pipeline(members: dict[str, Member]) -> list[Member]:
+    """Puts linked jobs together, and otherwise keeps their order."""
+    groups = {name: {name} for name in members}
+    for name, member in members.items():
+        for other in upstream_jobs(member.job.template):
+            if other in groups and groups[other] is not groups[name]:
+                joined = groups[name] | groups[other]
+                groups.update(dict.fromkeys(joined, joined))
+    return sorted(members.values(), key=lambda member: min(groups[member.job.name]))
+
+
+def _summarise(
+    cell: pb.GridCell, states: JobStates, stretches: Iterable[Stretch]
+) -> Iterator[None]:
+    worst: list[TimeState] = []
+    covering: dict[str, int] = {}
+    for number, (first, size, is_exact) in enumerate(stretches, start=1):
+        state = "covered" if first.state == "succeeded" and first.covers else first.state
+        if not worst or _RANK[state] < _RANK[cell.state]:
+            cell.state, worst = state, []
+        if state == cell.state:
+            worst.append(first)
+        cell.count += size * (state != "excluded")
+        cell.succeeded_count += size * (first.state == "succeeded")
+        cell.truncated |= not is_exact
+        if first.covers:
+            covering[states.run_name(first)] = first.covers
+        if number % STRETCHES_PER_STEP == 0:
+            yield
+    if worst:
+        first = min(worst, key=lambda each: (each.run is None, each.time_ms))
+        put_time(cell.time, first.time_ms)
+        if (run := states.stored_run(first)) is not None:
+            cell.run, cell.by_due_time = run.name, run.origin.period is None
+        cell.covering_run_count, cell.covered_count = len(covering), sum(covering.values())
+    yield
