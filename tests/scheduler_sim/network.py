@@ -153,6 +153,9 @@ class _Channel(wire._Channel):
         if self._node().dead:
             await asyncio.get_running_loop().create_future()
 
+    def unary_unary(self, method, request_serializer=None, response_deserializer=None, **_):
+        return super().unary_unary(method, request_serializer or bytes, response_deserializer)
+
     async def _unary(self, method, request, metadata, timeout):
         connection = Connection(self._endpoint, self._node())
         connection.up.send(connection.serve_unary, method, request, metadata, timeout)
@@ -167,7 +170,7 @@ class _Channel(wire._Channel):
     def stream_stream(self, method, request_serializer=None, response_deserializer=None, **_):
         def call(request=None, *, metadata=()):
             connection = Connection(self._endpoint, self._node())
-            only = None if request is None else request_serializer(request)
+            only = None if request is None else (request_serializer or bytes)(request)
             connection.up.send(connection.serve_stream, method, only, tuple(metadata))
             return _StreamCall(connection, request_serializer, response_deserializer)
 
