@@ -153,9 +153,6 @@ class _Channel(wire._Channel):
         if self._node().dead:
             await asyncio.get_running_loop().create_future()
 
-    def unary_unary(self, method, request_serializer=None, response_deserializer=None, **_):
-        return super().unary_unary(method, request_serializer or bytes, response_deserializer)
-
     async def _unary(self, method, request, metadata, timeout):
         connection = Connection(self._endpoint, self._node())
         connection.up.send(connection.serve_unary, method, request, metadata, timeout)

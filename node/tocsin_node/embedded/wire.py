@@ -89,7 +89,7 @@ class Port:
         context = _Context(metadata, timeout)
         answer = handler.unary_unary(_decoded(handler, request), context)
         response = await self._served(self._spawn(answer), context)
-        return handler.response_serializer(response), context.trailing
+        return _encoded(handler.response_serializer, response), context.trailing
 
     async def open(self, method: str, request: bytes | None, metadata: Metadata) -> _Stream:
         """Starts a streaming call. `request` is the single request, or None if requests stream."""
@@ -223,7 +223,7 @@ class _Stream:
         self.requests.put_nowait(_EOF)
 
     async def _put(self, response: Any) -> None:
-        self.responses.put_nowait(self._handler.response_serializer(response))
+        self.responses.put_nowait(_encoded(self._handler.response_serializer, response))
 
     async def _iterate(self) -> AsyncIterator[Any]:
         while (request := await self.requests.get()) is not _EOF:
@@ -248,7 +248,8 @@ class _Channel:
         _registered_method: bool = False,
     ) -> Callable[..., _UnaryCall]:
         def call(request: Any, *, timeout: float | None = None, metadata: Any = ()) -> _UnaryCall:
-            answer = self._unary(method, request_serializer(request), tuple(metadata), timeout)
+            data = _encoded(request_serializer, request)
+            answer = self._unary(method, data, tuple(metadata), timeout)
             return _UnaryCall(answer, response_deserializer)
 
         return call
@@ -388,6 +389,11 @@ class _StreamCall:
         if self._stream is None:
             raise asyncio.InvalidStateError("the call was cancelled")
         return await asyncio.shield(self._stream)
+
+
+def _encoded(serializer: Any, message: Any) -> bytes:
+    """As in gRPC, a message without a serializer is already bytes."""
+    return cast("bytes", message if serializer is None else serializer(message))
 
 
 def _decoded(handler: Any, data: bytes) -> Any:
