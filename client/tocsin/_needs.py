@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 CHOICES = {
+    "match": ("time", "day"),
     "only": ("all", "last"),
     "if_skipped": ("wait", "ignore"),
     "on_failure": ("wait", "fail"),
@@ -22,6 +23,8 @@ class Need:
 
     Attributes:
         job: The upstream job's name. Without a namespace, it is in the same one.
+        match: `day` makes the window the run's whole calendar day in its job's time zone, and any
+            days since that of the previous nominal time. `offset` must then be whole days.
         only: `last` needs only the newest upstream time.
         offset: Moves the window later, or earlier if negative, by up to 31 days.
         if_skipped: `ignore` does not wait for upstream times that were skipped or missed.
@@ -30,6 +33,7 @@ class Need:
 
     job: str
     _: KW_ONLY
+    match: Literal["time", "day"] = "time"
     only: Literal["all", "last"] = "all"
     offset: timedelta = timedelta(0)
     if_skipped: Literal["wait", "ignore"] = "wait"

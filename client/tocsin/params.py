@@ -28,6 +28,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_TODAY = re.compile(r"today(?: in (\S{1,64}))?")
 _NOT_TEXT = re.compile("[\x00\ud800-\udfff]")
 
 
@@ -68,6 +69,8 @@ class Param:
         type: A `ParamType` or its name. Default: the type of `default` or of the first choice, or
             else STRING.
         default: Without one, every trigger must give a value, and the job cannot have a schedule.
+            For a date, `today` is the day of the run's nominal time, or else of its due time, in
+            the zone of the job's schedule. `today in Asia/Tokyo` names the zone.
         choices: The only values allowed, at most 100.
         minimum, maximum: Inclusive bounds for an integer or number.
         description: At most 256 characters.
@@ -98,7 +101,7 @@ class Param:
             names = ", ".join(each.lower() for each in ParamType if each is not ParamType.UNKNOWN)
             raise ValueError(f"type: got {_shown(self.type)}, expected one of {names}")
         object.__setattr__(self, "type", ParamType(name))
-        if self.default is not None:
+        if self.default is not None and today_zone(self) is None:
             object.__setattr__(self, "default", self._converted("default", self.default))
         choices = tuple(self._converted("choices", each) for each in self.choices)
         object.__setattr__(self, "choices", choices)
@@ -110,6 +113,12 @@ class Param:
             return typed(ParamType(self.type), text_of(value))
         except (TypeError, ValueError) as error:
             raise ValueError(f"{key}: {error}") from None
+
+
+def today_zone(param: Param) -> str | None:
+    """The zone of the default `today`, or empty if it names none. None for other defaults."""
+    found = param.type is ParamType.DATE and _TODAY.fullmatch(str(param.default))
+    return (found[1] or "") if found else None
 
 
 def text_of(value: object) -> str:
@@ -186,7 +195,10 @@ def check(param: Param) -> None:
             raise ValueError(f"{key}: got {_shown(bound)}, expected a number")
     if param.minimum is not None and param.maximum is not None and param.maximum < param.minimum:
         raise ValueError("maximum: it is less than the minimum")
-    default = () if param.default is None else (param.default,)
+    is_today = today_zone(param) is not None
+    if is_today and param.choices:
+        raise ValueError("choices: cannot be used with the default today")
+    default = () if param.default is None or is_today else (param.default,)
     for key, values in ("choices", param.choices), ("default", default):
         try:
             for value in values:

@@ -163,7 +163,7 @@ def run_handler(
     params = {}
     if handler is not function:
         given = job_arguments(function, given)
-        params = param_values(job_params(function), given)
+        params = param_values(job_params(function), given, nominal_time)
     part = as_part or Part(name=as_host, index=0, count=1 if as_host else 0)
     context = Context(
         run=run,

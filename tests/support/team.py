@@ -1,5 +1,7 @@
 """An in-process cluster with one worker, and the command line to drive it."""
 
+import shlex
+
 import pytest
 from click.testing import CliRunner
 
@@ -26,7 +28,7 @@ class Team:
 
     def tocsin(self, line, stdin=None, exit_code=0):
         settings = Settings(open_client=lambda _: self.cluster.sync_client())
-        result = CliRunner().invoke(cli, line.split(), obj=settings, input=stdin)
+        result = CliRunner().invoke(cli, shlex.split(line), obj=settings, input=stdin)
         assert result.exit_code == exit_code, result.output
         return result
 

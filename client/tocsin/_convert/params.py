@@ -7,17 +7,19 @@ from typing import Any
 
 from tocsin import _values
 from tocsin._convert.common import from_enum, to_enum
-from tocsin.params import Param, ParamType, text_of, whole
+from tocsin.params import Param, ParamType, text_of, today_zone, whole
 from tocsin.v1 import job_pb2
 
 DEFAULT_ARGS_MAX = 256  # names in one trigger
 
 
 def to_param(param: Param) -> job_pb2.Param:
+    zone = today_zone(param)
     return job_pb2.Param(
         name=param.name,
         type=to_enum(job_pb2.ParamType, ParamType(param.type)),
-        default=None if param.default is None else text_of(param.default),
+        default=None if param.default is None or zone is not None else text_of(param.default),
+        today_zone=zone,
         choices=map(text_of, param.choices),
         minimum=param.minimum,
         maximum=param.maximum,
@@ -27,10 +29,15 @@ def to_param(param: Param) -> job_pb2.Param:
 
 def from_param(message: job_pb2.Param) -> Param:
     """Raises ValueError if the default or a choice does not have the type."""
+    default = message.default if message.HasField("default") else None
+    if message.HasField("today_zone"):
+        if default is not None or message.type != job_pb2.PARAM_TYPE_DATE:
+            raise ValueError("today_zone: only a date without a default can have one")
+        default = f"today in {message.today_zone}" if message.today_zone else "today"
     return Param(
         message.name,
         from_enum(job_pb2.ParamType, message.type, ParamType) if message.type else ParamType.STRING,
-        default=message.default if message.HasField("default") else None,
+        default=default,
         choices=tuple(message.choices),
         minimum=whole(message.minimum) if message.HasField("minimum") else None,
         maximum=whole(message.maximum) if message.HasField("maximum") else None,

@@ -244,7 +244,7 @@ ATTRIBUTE_FIELDS = (
         "needs",
         NEED,
         "Start a scheduled run only when JOB has succeeded for the same period. Options: "
-        "only=last, offset=DURATION, if_skipped=ignore, on_failure=fail.",
+        "match=day, only=last, offset=DURATION, if_skipped=ignore, on_failure=fail.",
         attribute="needs",
         repeated=True,
         completes="jobs",

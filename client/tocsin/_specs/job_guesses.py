@@ -29,12 +29,14 @@ _KEYS = {
     "exclude": "calendar calendars holidays",
 }
 _PAUSE = "`paused: true` creates a job paused; for one that exists, use `tocsin job pause`"
+_AFTER = "did you mean after? It does not wait for all of several jobs; needs does"
 _NOTIFY = "subscribe to failures with `tocsin notification create`"
 
 KEY_BY_GUESS = {guess: key for key, guesses in _KEYS.items() for guess in guesses.split()}
 # The advice for each guess.
 GUESSES = {
     **{guess: f"did you mean {key}?" for guess, key in KEY_BY_GUESS.items()},
+    **dict.fromkeys(_KEYS["after"].split(), _AFTER),
     **dict.fromkeys(("enabled", "disabled", "suspend"), _PAUSE),
     **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
     "schedule": "did you mean cron, every, at or schedules?",

@@ -22,7 +22,7 @@ from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
 from tocsin.client._triggered import TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
-from tocsin.params import Param, allowed, text_of
+from tocsin.params import Param, allowed, text_of, today_zone
 from tocsin.types import Run
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempt import ARGUMENTS_INVALID
@@ -304,11 +304,18 @@ def job_params(function: _Function) -> Sequence[Param]:
     return cast("Sequence[Param]", vars(function)["_tocsin_triggering"].job_params)
 
 
-def param_values(params: Sequence[Param], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Checks given values as the cluster would, and fills in defaults. Raises ValueError."""
+def param_values(
+    params: Sequence[Param], given: Mapping[str, Any], time: datetime | None = None
+) -> dict[str, Any]:
+    """Checks given values as the cluster would, and fills in defaults. Raises ValueError.
+
+    Args:
+        time: Its date is the default `today`. Default: now.
+    """
     values = {}
     for param in params:
-        value = given.get(param.name, param.default)
+        default = param.default if today_zone(param) is None else (time or datetime.now(UTC)).date()
+        value = given.get(param.name, default)
         try:
             if value is not None or param.name in given:
                 values[param.name] = allowed(param, text_of(value))

@@ -34,7 +34,8 @@ def with_needs(spec: JobSpec, job: job_pb2.Job, field: str, faults: Violations) 
     if not job.schedules:
         faults.add(
             f"{field}.needs",
-            "the job has no schedule; give it that of a needed job, or use `after` instead",
+            "the job has no schedule; give it that of a needed job, or use `after` instead"
+            + (", which does not wait for all of them" if len(job.needs) > 1 else ""),
         )
     overlap = spec.overlap if job.overlap_policy else Overlap.QUEUE_ALL
     if overlap not in (Overlap.QUEUE_ALL, Overlap.ALLOW):
@@ -64,10 +65,13 @@ def _need(item: job_pb2.Need, namespace: str, field: str, faults: Violations) ->
     )
     if offset_ms % SECOND_MS:
         faults.add(f"{field}.offset", "got a fraction of a second, allowed: whole seconds")
+    elif item.same_day and offset_ms % DAY_MS:
+        faults.add(f"{field}.offset", "got part of a day, allowed when matching by day: whole days")
     return Need(
         job_name(name, f"{field}.job", faults),
         item.only_last,
         offset_ms,
         item.ignore_skipped,
         item.fail_fast,
+        item.same_day,
     )

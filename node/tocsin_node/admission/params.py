@@ -16,7 +16,9 @@ from tocsin.v1 import job_pb2
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 from tocsin_node.admission.errors import Violations
-from tocsin_node.core.model import JobSpec, Param, Run
+from tocsin_node.core.model import SECOND_MS, JobSpec, Param, Run
+from tocsin_node.planning.windows import zone_of
+from tocsin_node.schedule import BadSchedule, load_zone
 
 DECLARED_BYTES_MAX = 32 * 1024
 
@@ -38,21 +40,27 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
         where = f"{field}[{number}]"
         try:
             rules.check(param := from_param(message))
-        except ValueError as error:
+            if zone := rules.today_zone(param):
+                load_zone(zone)
+        except (ValueError, BadSchedule) as error:
             faults.add(where, str(error))
             continue
         if param.name in found:
             faults.add(where, f"got {param.name} twice, allowed: each once")
         if param.default is None and (job.schedules or job.after):
-            faults.add(where, f"{param.name} needs a default, because the job starts by itself")
+            hint = "; give it one such as today" if param.type is rules.ParamType.DATE else ""
+            faults.add(
+                where, f"{param.name} needs a default, because the job starts by itself{hint}"
+            )
         found[param.name] = Param(
             param.name,
             str(param.type),
-            None if param.default is None else rules.text_of(param.default),
+            None if param.default is None or zone is not None else rules.text_of(param.default),
             tuple(map(rules.text_of, param.choices)),
             message.minimum if message.HasField("minimum") else None,
             message.maximum if message.HasField("maximum") else None,
             param.description,
+            zone,
         )
     params = tuple(found.values())
     _encoded(_defaults(params), field, faults)
@@ -71,7 +79,7 @@ def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violation
                 values[param.name] = rules.allowed(_public(param), texts[param.name])
             except ValueError as error:
                 faults.add(f"{field}.{param.name}", str(error))
-        elif param.default is None:
+        elif param.default is None and param.today_zone is None:
             faults.add(f"{field}.{param.name}", "this parameter is required")
     return _encoded(values, field, faults) if values else b""
 
@@ -89,7 +97,15 @@ def values_of(run: Run) -> dict[str, rules.Value]:
             with contextlib.suppress(ValueError):  # before schema 7, a retry did not check them
                 text = rules.text_of(stored[param.name])
                 values[param.name] = rules.typed(rules.ParamType(param.type), text)
+        elif param.today_zone is not None:
+            values[param.name] = _day_of(run, param.today_zone)
     return {param.name: values[param.name] for param in params if param.name in values}
+
+
+def _day_of(run: Run, zone_key: str) -> str:
+    zone = load_zone(zone_key) if zone_key else zone_of(run.template)
+    time_ms = period.nominal_time_ms if (period := run.origin.period) else run.due_time_ms
+    return zone.local(time_ms // SECOND_MS).date().isoformat()
 
 
 def merged(

@@ -117,6 +117,7 @@ class Need(Record, frozen=True):
     offset_ms: int = 0  # shifts the period in which upstream times are looked for
     ignore_skipped: bool = False
     fail_fast: bool = False  # fail the waiting run as soon as a needed run fails
+    same_day: Annotated[bool, Since(7)] = False  # the period is the run's local calendar day
 
 
 class EventKind(enum.StrEnum):
@@ -330,6 +331,8 @@ class Param(Record, frozen=True):
     minimum: float | None = None
     maximum: float | None = None
     description: str = ""
+    # If set, the default is the run's day in this zone; "" is the zone of the job's schedule.
+    today_zone: Annotated[str | None, Since(7)] = None
 
 
 class FanOut(Record, frozen=True):

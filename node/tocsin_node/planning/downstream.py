@@ -17,7 +17,6 @@ from tocsin_node.schedule import Exclusion, exclusion_of
 
 JOBS_MAX = 100  # of one backfill with its downstream jobs
 RUNS_MAX = 20_000
-_SLACK_MS = 3 * 3_600_000  # an offset in days may differ from its length by a clock change
 
 
 class TooLarge(Exception):
@@ -89,7 +88,7 @@ def _affected(job: Job, need: Need, upstream: Job | None, times: list[int]) -> I
     spec, table = job.template, windows.timetable(job)
     # The last time stays the newest one until the upstream's next, and is in one more window.
     next_ms = windows.timetable(upstream).next_after(times[-1]) or job.mark_time_ms + need.offset_ms
-    slack_ms = _SLACK_MS if need.offset_ms else 0
+    slack_ms = rules.slack_ms(need)
     end_ms = table.next_after(next_ms - need.offset_ms + slack_ms) or job.mark_time_ms
     start_ms = times[0] - need.offset_ms - slack_ms - 1
     previous_ms = windows.planned_before(job, start_ms)

@@ -156,14 +156,19 @@ class Graph:
 
     def _needing(self, job: Job, need: Need, upstream: Job, span: Span) -> Span | None:
         """The times of a job whose windows hold these upstream times, or that fall back on them."""
-        state, back = self.state, replace(need, offset_ms=-need.offset_ms)
+        state, spec = self.state, job.template
 
         def before(time_ms: int) -> int:
-            return windows.shifted_ms(job.template, back, time_ms) - 1
+            return windows.reaching_ms(spec, need, time_ms) - 1
 
         if (first_ms := following_ms(state, job, before(span.first_ms))) is None:
             return None
         last_ms = following_ms(state, job, before(span.last_ms)) or first_ms
+        if need.same_day:  # every time of a day has the whole day in its window
+            day_end_ms = windows.shifted_ms(
+                spec, replace(need, offset_ms=-need.offset_ms), span.last_ms
+            )
+            last_ms = max(last_ms, newest_ms(state, job, day_end_ms) or 0)
         if (next_ms := following_ms(state, upstream, span.last_ms)) is not None:
             last_ms = max(last_ms, newest_ms(state, job, before(next_ms)) or 0)
         return Span(first_ms, last_ms)

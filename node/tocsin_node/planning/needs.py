@@ -113,7 +113,10 @@ def questions(state: State, run: Run) -> list[Question]:
             and upstream.uid > run.create_index
             and any(old.job == need.job for old in run.template.needs)
         )
-        window = windows.window(job.template, need, after_ms, run.covers_to_ms or 0)
+        first_ms, last_ms = run.covers_from_ms, run.covers_to_ms or 0
+        if need.same_day and (released_ms := run.stage.released_to_ms):
+            first_ms = min(windows.timetable(job).next_after(released_ms) or last_ms, last_ms)
+        window = windows.window(job.template, need, after_ms, last_ms, first_ms)
         found.append(Question(need, *window, run.origin.rerun, replaced))
     return found
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from datetime import timedelta
+from datetime import datetime, time, timedelta
+
+from msgspec.structs import replace
 
 from tocsin_node.core.model import DAY_MS, SECOND_MS, Job, JobSpec, Need, Range
 from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Timetable, load_zone
+from tocsin_node.schedule.zone import Zone
 
 EARLIEST_MS = 0
 LOOK_BACK_MS = 9 * 366 * DAY_MS  # the longest gap of a cron expression, between two leap days
@@ -21,13 +24,36 @@ def shifted_ms(spec: JobSpec, need: Need, time_ms: int) -> int:
     """An end of a job's window, moved by the need's offset.
 
     Whole days are calendar days in the zone of the job's first schedule. With 24 hours, a daily job
-    would be paired with the wrong day whenever the clocks change.
+    would be paired with the wrong day whenever the clocks change. A need that matches by day ends
+    with the last second of that day.
     """
+    if need.same_day:
+        return _day_start_ms(spec, time_ms, need.offset_ms // DAY_MS + 1) - SECOND_MS
     if not need.offset_ms or need.offset_ms % DAY_MS or not spec.schedules:
         return time_ms + need.offset_ms
-    zone = load_zone(spec.schedules[0].time_zone, spec.schedules[0].rules)
-    local = zone.local(time_ms // SECOND_MS) + timedelta(milliseconds=need.offset_ms)
+    local = zone_of(spec).local(time_ms // SECOND_MS) + timedelta(milliseconds=need.offset_ms)
     return int(local.timestamp()) * SECOND_MS
+
+
+def reaching_ms(spec: JobSpec, need: Need, upstream_ms: int) -> int:
+    """The earliest time of a job whose window can end at or after an upstream time."""
+    if need.same_day:
+        return _day_start_ms(spec, upstream_ms, -need.offset_ms // DAY_MS)
+    return shifted_ms(spec, replace(need, offset_ms=-need.offset_ms), upstream_ms)
+
+
+def zone_of(spec: JobSpec) -> Zone:
+    """The zone of a job's first schedule, in which its days are counted. UTC if it has none."""
+    if not spec.schedules:
+        return load_zone("UTC")
+    return load_zone(spec.schedules[0].time_zone, spec.schedules[0].rules)
+
+
+def _day_start_ms(spec: JobSpec, time_ms: int, days: int) -> int:
+    """The first instant of the local day that is `days` after the day of a time."""
+    zone = zone_of(spec)
+    day = zone.local(time_ms // SECOND_MS).date() + timedelta(days=days)
+    return int(datetime.combine(day, time.min, zone.info).timestamp()) * SECOND_MS
 
 
 def planned_before(job: Job, until_ms: int) -> int | None:
@@ -57,9 +83,20 @@ def previous_ms(state: State, job: Job, time_ms: int) -> int | None:
     return decided_before(state, job, time_ms - 1) or planned_before(job, time_ms - 1)
 
 
-def window(spec: JobSpec, need: Need, after_ms: int | None, time_ms: int) -> tuple[int, int]:
-    """The window of a need. It is empty if only the newest upstream time is needed."""
+def window(
+    spec: JobSpec, need: Need, after_ms: int | None, time_ms: int, first_ms: int | None = None
+) -> tuple[int, int]:
+    """The window of a need. It is empty if only the newest upstream time is needed.
+
+    Args:
+        after_ms: the job's time before the run's.
+        first_ms: the earliest time of a run that covers several.
+    """
     until_ms = shifted_ms(spec, need, time_ms)
+    if need.same_day and not need.only_last:
+        start_ms = _day_start_ms(spec, first_ms or time_ms, need.offset_ms // DAY_MS) - SECOND_MS
+        previous_end_ms = start_ms if after_ms is None else shifted_ms(spec, need, after_ms)
+        return min(start_ms, previous_end_ms), until_ms
     if after_ms is None or need.only_last:
         return until_ms, until_ms
     return min(shifted_ms(spec, need, after_ms), until_ms), until_ms

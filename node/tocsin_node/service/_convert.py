@@ -177,6 +177,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
             minimum=param.minimum,
             maximum=param.maximum,
             description=param.description,
+            today_zone=param.today_zone,
         )
     for after in spec.after:
         proto.after.add(job=after.job, condition=CONDITION[after.condition])
@@ -187,6 +188,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
             offset=timedelta(milliseconds=need.offset_ms) if need.offset_ms else None,
             ignore_skipped=need.ignore_skipped,
             fail_fast=need.fail_fast,
+            same_day=need.same_day,
         )
     if spec.needs:
         proto.needs_timeout.FromMilliseconds(spec.needs_timeout_ms)

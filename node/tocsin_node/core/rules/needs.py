@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import chain, takewhile
 
 from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns
-from tocsin_node.core.model import SCHEDULED_CAUSES, Run, RunState, changed
+from tocsin_node.core.model import DAY_MS, SCHEDULED_CAUSES, Need, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.runs import put_run
@@ -104,6 +104,13 @@ def waiting_runs(state: State, job: str) -> Iterator[Run]:
     return (run for run in runs if run.awaits_needs)
 
 
+def slack_ms(need: Need) -> int:
+    """The most by which the end of a window can differ from the run's time plus the offset."""
+    if need.same_day:
+        return DAY_MS + _CLOCK_CHANGE_MS
+    return _CLOCK_CHANGE_MS if need.offset_ms else 0
+
+
 def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
     """Whether a waiting run of another job may need this nominal time of `job`.
 
@@ -112,8 +119,8 @@ def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
     and wait forever.
     """
     for name in state.needed_by.get(job, ()) if time_ms is not None else ():
-        offset_ms = next(n.offset_ms for n in state.jobs[name].template.needs if n.job == job)
-        offset_ms += _CLOCK_CHANGE_MS if offset_ms else 0
+        need = next(each for each in state.jobs[name].template.needs if each.job == job)
+        offset_ms = need.offset_ms + slack_ms(need)
         for run in waiting_runs(state, name):
             if (time_ms or 0) <= (run.covers_to_ms or 0) + offset_ms:
                 return True

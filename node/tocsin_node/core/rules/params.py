@@ -36,6 +36,10 @@ def fits(run: Run, spec: JobSpec) -> bool:
     if _seems_renamed(run.template.params, spec.params, values):
         return False  # the new parameter's default would silently replace the trigger's value
     for param in spec.params:
+        if param.today_zone is not None and param.name not in values:
+            if param.name not in declared and param.name in arguments:
+                return False  # the run's day would override the trigger's argument
+            continue
         text = _text(values[param.name]) if param.name in values else param.default
         if text is None or (value := allowed(param, text)) is None:
             return False
@@ -47,7 +51,8 @@ def fits(run: Run, spec: JobSpec) -> bool:
 
 def required(spec: JobSpec) -> str:
     """The name of the first parameter that has no default; "" if there is none."""
-    return next((param.name for param in spec.params if param.default is None), "")
+    without = (each for each in spec.params if each.default is None and each.today_zone is None)
+    return next((param.name for param in without), "")
 
 
 def _seems_renamed(old: Sequence[Param], new: Sequence[Param], values: dict[str, object]) -> bool:

@@ -74,6 +74,7 @@ def _options_of(need: job_pb2.Need) -> str:
     offset_ms = need.offset.ToMilliseconds()
     direction = "earlier" if offset_ms < 0 else "later"
     options = {
+        "matched by day": need.same_day,
         "only the last time": need.only_last,
         f"window {duration_text(abs(offset_ms))} {direction}": offset_ms,
         "ignores skipped times": need.ignore_skipped,

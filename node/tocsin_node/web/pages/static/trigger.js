@@ -13,6 +13,7 @@ function bodyOf(form) {
     const { name, value, dataset } = field;
     if (field.matches("select")) params[name] = JSON.parse(value);
     else if (field.matches("textarea") && !isEdited(field)) continue;
+    else if (field.type === "date" && !value) continue;
     else if (dataset.kind === "params") params[name] = value;
     else if (dataset.kind === "env") env[name] = value;
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? checked(name, value) : JSON.stringify(value)}`);
