@@ -9,7 +9,15 @@ import pytest
 from tests.support.leader import Node, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
-from tocsin_node.core.model import AttemptOutcome, ByteLimits, FanOut, Need, RunState, ScopeKind
+from tocsin_node.core.model import (
+    AttemptOutcome,
+    ByteLimits,
+    FanOut,
+    Misfire,
+    Need,
+    RunState,
+    ScopeKind,
+)
 from tocsin_node.core.movement import Step
 from tocsin_node.core.transfer import exporting, installing, purging
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
@@ -128,6 +136,25 @@ async def test_the_source_leaves_a_namespace_alone_until_the_abort(step):
         assert "being moved" in source.dispatcher.explain(source.run(ready))
         await source.propose(c.AbortDeparture(EPOCH, ""))
         await assert_picked_up(source, worker, ready)
+
+
+@virtual
+async def test_a_pause_that_ends_during_a_halt_misses_no_occurrence():
+    async with shard(0) as source:
+        strict = {"every_s": 60, "misfire": Misfire.SKIP, "misfire_grace_ms": 2_000}
+        await source.create("a/plain", **strict)
+        job = await source.create("a/paused", **strict)
+        now_ms, seen = source.replica.clock.now_ms(), (job.name, job.uid, job.version)
+        paused = job.mark_time_ms, "", *planner.settle(job, now_ms)
+        until_ms = job.due_time_ms - 1_000
+        await source.propose(c.PauseJob(source.request(), *seen, *paused, until_ms=until_ms))
+        await source.propose(c.BeginDeparture(EPOCH, ("a",), 1))
+        await advance(source, Step.QUIET)
+        await asyncio.sleep((job.due_time_ms - now_ms) / 1_000 + 5)
+        await source.propose(c.AbortDeparture(EPOCH, ""))
+        await asyncio.sleep(0.5)
+        for name in "a/plain", "a/paused":
+            assert [each.outcome for each in source.state.ledger[name].ranges] == ["RUN"]
 
 
 @virtual

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.model import CHILD_MARK, Job, Run
 from tocsin_node.core.rules import holds, splitting
+from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
@@ -29,11 +30,15 @@ def catchup_count(state: State, job: Job, now_ms: int) -> int:
     """How many occurrences of a paused job a resume would make due now."""
     if not job.paused or job.name in state.alerts.unplannable:
         return 0
-    decisions, _ = planner.resume(job, now_ms, state.calendars_of(job.template))
+    graced = halts.with_grace(state, job, now_ms)
+    decisions, _ = planner.resume(graced, now_ms, state.calendars_of(job.template))
     deadline_ms = job.template.start_deadline_ms
     return sum(
         each.occurrence_ms is not None
-        and (deadline_ms is None or now_ms <= each.due_time_ms + deadline_ms)
+        and (
+            deadline_ms is None
+            or now_ms <= halts.after(state, job.name, each.due_time_ms, deadline_ms)
+        )
         for each in decisions
     )
 

@@ -303,7 +303,9 @@ class JobWrites(ServiceBase):
                 return Known(job)
             calendars = self._replica.state.calendars_of(job.spec)
             planned = planner.settle if request.skip else planner.resume
-            decisions, plan = planned(job, self._planning_ms(job.spec), calendars)
+            now_ms = self._planning_ms(job.spec)
+            graced = halts.with_grace(self._replica.state, job, now_ms)
+            decisions, plan = planned(graced, now_ms, calendars)
             return commands.ResumeJob(
                 key, name, job.uid, job.version, job.mark_time_ms, decisions, plan
             )
