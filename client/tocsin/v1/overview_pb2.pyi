@@ -789,6 +789,8 @@ class GraphNode(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     OMITTED_COUNT_FIELD_NUMBER: _builtins.int
+    MERGED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    MERGED_TIME_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     level: _builtins.int
@@ -812,6 +814,10 @@ class GraphNode(_message.Message):
     """
     omitted_count: _builtins.int
     """Its direct upstream or downstream jobs that `max_jobs` left out."""
+    merged_run_count: _builtins.int
+    """The number of runs for the matching times that each cover several nominal times."""
+    merged_time_count: _builtins.int
+    """The number of nominal times that those runs cover."""
     @_builtins.property
     def needs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The jobs in the graph that it needs."""
@@ -844,10 +850,12 @@ class GraphNode(_message.Message):
         run: _builtins.str = ...,
         reason: _builtins.str = ...,
         omitted_count: _builtins.int = ...,
+        merged_run_count: _builtins.int = ...,
+        merged_time_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "count", b"count", "from_time", b"from_time", "job", b"job", "level", b"level", "needs", b"needs", "omitted_count", b"omitted_count", "reason", b"reason", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "to_time", b"to_time", "truncated", b"truncated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "count", b"count", "from_time", b"from_time", "job", b"job", "level", b"level", "merged_run_count", b"merged_run_count", "merged_time_count", b"merged_time_count", "needs", b"needs", "omitted_count", b"omitted_count", "reason", b"reason", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "to_time", b"to_time", "truncated", b"truncated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
