@@ -8,6 +8,7 @@ own markup. Stored output, pipes and downloads do not pass through here.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 CUT = "[...]"
 
@@ -117,3 +118,8 @@ def escape(text: str, *, keep: str = "") -> str:
 def covering(runs: int, times: int) -> str:
     """Describes merged times, as in "1 run covering 5 times"."""
     return f"{runs:,} {'run' if runs == 1 else 'runs'} covering {times:,} times"
+
+
+def params_text(params: Mapping[str, str]) -> str:
+    """A run's parameters on one line, as in `day=2027-03-01 region=eu`."""
+    return " ".join(f"{name}={value}" for name, value in sorted(params.items()))

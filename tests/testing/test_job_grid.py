@@ -32,7 +32,7 @@ async def states(p, name, *times, **options):
 
 
 async def test_a_pipeline_shows_the_worst_state_of_each_day_in_dependency_order(p):
-    await p.job("z-ingest", "0 */6 * * *", keep_runs=1)
+    await p.job("z-ingest", "0 */6 * * *", keep_runs=2)
     await p.job("orders", "0 0 * * *", "z-ingest")
     await p.job("visits", "0 0 * * *", "z-ingest")
     await p.job("other", "0 12 * * *")
@@ -65,7 +65,7 @@ async def test_a_time_without_a_run_of_its_own_is_never_a_success(p):
     await p.client.apply_calendar(Calendar(name="holiday", dates=dates))
     for name in ("merged", "skipped", "paused"):
         await p.job(name, "0 * * * *", keep_runs=1)
-    await p.job("missed", "0 * * * *", misfire_policy="skip")
+    await p.job("missed", "0 * * * *", misfire_policy="SKIP")
     await p.job("closed", "0 * * * *", exclusions=["holiday"])
     await p.to("01 01:30")
     for name in ("merged", "skipped", "paused", "missed", "closed"):
@@ -124,7 +124,7 @@ async def test_a_count_that_is_cut_short_hides_no_failure(p, monkeypatch):
         ("Europe/Berlin", "day", "2026-10-23T22:00Z", [24, 25, 24]),
         ("Europe/Berlin", "hour", "2026-10-24T23:00Z", [1, 1, 1, 1]),
         ("America/Santiago", "day", "2026-09-05T04:00Z", [24, 23, 24]),  # midnight is skipped
-        ("America/Havana", "day", "2026-10-31T04:00Z", [24, 25, 24]),  # midnight is repeated
+        ("America/Havana", "day", "2024-11-02T04:00Z", [24, 25, 24]),  # midnight is repeated
         ("Asia/Kolkata", "hour", "2026-10-24T23:30Z", [1, 1]),
     ],
 )

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._display import params_text, shorten
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
@@ -141,14 +142,14 @@ def list_(
     if limit and len(runs) > limit:
         runs = runs[:limit]
         _output.note(f"showing the newest {limit}: --limit 0 shows all")
-    # The name of a run that `after` started does not show which time it works for.
-    inherits = any(run.upstream and run.nominal_time for run in runs)
+    # Usually DUE repeats the scheduled time, but not for a backfill or a run that `after` started.
+    differs = any(run.nominal_time not in (None, run.due_time) for run in runs)
     _output.show_list(
         settings,
         runs,
         [
             Column("RUN", lambda run: run.name),
-            Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not inherits),
+            Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not differs),
             Column("STATE", lambda run: run.state),
             Column(
                 "ATTEMPTS",
@@ -163,6 +164,7 @@ def list_(
             Column("DUE", lambda run: shown_instant(run.due_time)),
             Column("LATE", lambda run: shown_elapsed(_lateness(run)), right=True),
             Column("TOOK", lambda run: shown_elapsed(took(run)), right=True),
+            Column("PARAMS", _params, wide=not any(run.params for run in runs)),
             Column("WHY", lambda run: run.state_reason or "-"),
             Column("WORKER", lambda run: _last(run, "worker_id"), wide=True),
             Column("TOKEN", lambda run: _last(run, "fencing_token"), right=True, wide=True),
@@ -174,6 +176,10 @@ def list_(
         empty="no runs",
         spare=("COVERS", "LATE", "ATTEMPTS", "TOOK", "DUE"),
     )
+
+
+def _params(run: Run) -> str:
+    return shorten(params_text(run.params), 60) or "-"
 
 
 def _last(run: Run, field: str) -> str:

@@ -39,6 +39,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import JobHistory, copy_history, span_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
+from tocsin_node.planning.states import TimeState
 from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, preview
 
 NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # search range for the previous occurrence
@@ -190,6 +191,20 @@ def explain(
     steps += _result_steps(run_name, run, result)
     evicted = bool(run_name) and run is None
     return Story(time_ms, time_ms, found.outcome, run_name, tuple(steps), result, evicted)
+
+
+def explain_backfilled(state: State, each: TimeState, waits_for: Callable[[Run], str]) -> Story:
+    """Explains a time that a backfill ran although the ledger lacks it."""
+    text = f"{_utc(each.time_ms)}: a backfill ran this time, which is not in the job's ledger"
+    if (run := each.run) is None:
+        end = f"its run is no longer kept; it ended as {each.result}"
+        steps = [Step("decision", text), Step("end", end)]
+    else:
+        steps = [Step("decision", text, run.create_index, run.create_time_ms)]
+        steps += _run_steps(state, run, waits_for)
+        steps.sort(key=lambda step: step.index)
+    name = run.name if run else ""
+    return Story(each.time_ms, each.time_ms, Outcome.RUN, name, tuple(steps), each.result)
 
 
 # -- the definition in effect ----------------------------------------------------------------------

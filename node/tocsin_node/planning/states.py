@@ -72,6 +72,11 @@ class TimeState(NamedTuple):
     covered_by: str = ""
     covers: int = 0
 
+    @property
+    def result(self) -> RunState | None:
+        """The state of the deciding run, even if that is no longer stored."""
+        return self.run.state if self.run else RunState.__members__.get(self.state.upper())
+
 
 class Stretch(NamedTuple):
     """Consecutive times that share the state of the first."""
@@ -112,6 +117,7 @@ class JobStates:
         self._state, self._job = state, job
         self._parts: list[_Part] = []  # in order
         self._singles: list[TimeState] = []  # in order; they take precedence over the parts
+        self._off_ledger: set[int] = set()
 
     def load(self, first_ms: int = 0, last_ms: int = END_MS) -> Iterator[None]:
         """Reads the times between two instants, in small steps. A deleted job has none."""
@@ -140,8 +146,14 @@ class JobStates:
             return each.run.name
         return each.covered_by or f"{self._job.name}/{utc_name(each.time_ms)}"
 
-    def singles(self, first_ms: int, last_ms: int) -> list[TimeState]:
-        """The times whose state does not follow from the ledger, such as backfilled ones."""
+    def backfilled(self, first_ms: int, last_ms: int) -> Iterator[TimeState]:
+        """The times that a backfill ran although the ledger lacks them, newest first."""
+        for each in reversed(self._singles_in(first_ms, last_ms)):
+            if each.time_ms in self._off_ledger:
+                yield each
+
+    def _singles_in(self, first_ms: int, last_ms: int) -> list[TimeState]:
+        """The times whose state does not follow from their ledger range."""
         start = bisect_left(self._singles, first_ms, key=_time)
         return self._singles[start : bisect_right(self._singles, last_ms, key=_time)]
 
@@ -152,11 +164,11 @@ class JobStates:
             for part, after_ms, until_ms in self._pieces(first_ms, last_ms)
             for time_ms in part.table.between(after_ms, until_ms)
         )
-        return merge(self.singles(first_ms, last_ms), plain, key=_time)
+        return merge(self._singles_in(first_ms, last_ms), plain, key=_time)
 
     def stretches(self, first_ms: int, last_ms: int, most: int) -> Iterator[Stretch]:
         """The same times in groups, in no order. It counts about `most`, but misses no state."""
-        yield from map(Stretch, self.singles(first_ms, last_ms))
+        yield from map(Stretch, self._singles_in(first_ms, last_ms))
         for part, after_ms, until_ms in self._pieces(first_ms, last_ms):
             found = list(islice(part.table.between(after_ms, until_ms), max(most, 1) + 1))
             rest_ms = found.pop() if len(found) > max(most, 1) else None
@@ -177,7 +189,7 @@ class JobStates:
             if part.like.time_ms > last_ms:
                 return
             after_ms, until_ms = max(first_ms, part.like.time_ms) - 1, min(last_ms, part.last_ms)
-            for single in self.singles(after_ms + 1, until_ms):
+            for single in self._singles_in(after_ms + 1, until_ms):
                 yield part, after_ms, single.time_ms - 1
                 after_ms = single.time_ms
             yield part, after_ms, until_ms
@@ -227,6 +239,8 @@ class JobStates:
                 self._singles.append(TimeState(time_ms, backfilled[time_ms].name.lower()))
             else:
                 self._singles.append(self._single(reader, time_ms, run, time_ms in own, covers))
+            if time_ms in backfilled or (run and "~" in run.name and not ledger.range_at(time_ms)):
+                self._off_ledger.add(time_ms)
             if count % TIMES_PER_STEP == 0:
                 yield
         table = windows.timetable(job)

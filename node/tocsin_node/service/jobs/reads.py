@@ -12,11 +12,12 @@ from operator import attrgetter
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.model import Job, Run, namespace_of
 from tocsin_node.core.rules import backfill, capacity
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.explain import explain, instants_of
+from tocsin_node.planning.explain import Story, explain, explain_backfilled, instants_of
+from tocsin_node.planning.states import JobStates
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import job_filter
@@ -264,6 +265,7 @@ class JobReads(ServiceBase):
             instants, note = instants_of(job, local)
         response = job_pb2.ExplainOccurrenceResponse()
         for instant_ms in instants:
+            job = require_job(self._replica.state, name)  # `_backfilled` pauses
             story = explain(
                 self._replica.state,
                 name,
@@ -271,7 +273,17 @@ class JobReads(ServiceBase):
                 now_ms=self._replica.clock.now_ms(),
                 waits_for=self._waits_for,
             )
+            if story.nominal_ms is None:
+                story = await self._backfilled(job, instant_ms) or story
             if note is not None:
                 story = dataclasses.replace(story, steps=(note, *story.steps))
             response.explanations.append(explanation(story))
         return response
+
+    async def _backfilled(self, job: Job, time_ms: int) -> Story | None:
+        state, pace = self._replica.state, self._slices.begin()
+        states = JobStates(state, job)
+        for _ in states.load(time_ms, time_ms):
+            await pace.pause_if_expired()
+        each = next(states.backfilled(time_ms, time_ms), None)
+        return each and explain_backfilled(state, each, self._waits_for)

@@ -1,16 +1,19 @@
-"""Expands the ranges of a job's ledger into single occurrences."""
+"""Expands the ranges of a job's ledger into single occurrences, and adds backfilled times."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from heapq import merge
 
 from msgspec.structs import replace
 
 from tocsin.v1.overview_pb2 import GetTimelineResponse
-from tocsin_node.core.model import Job, Outcome, utc_name
+from tocsin_node.core.model import Job, Outcome, Range, utc_name
+from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.planner import latest_time
+from tocsin_node.planning.states import JobStates, TimeState
 from tocsin_node.service import _convert
 from tocsin_node.service.overview._runs import run_summary
 
@@ -20,9 +23,31 @@ EXPANDED_MAX = 20
 
 
 def entries(
+    state: State, job: Job, states: JobStates, before_ms: int, now_ms: int
+) -> Iterator[GetTimelineResponse.Entry]:
+    """Timeline entries, newest first. The state may change after the first is returned."""
+    return merge(
+        _recorded(state, job, before_ms, now_ms),
+        (_backfilled(each, now_ms) for each in states.backfilled(0, before_ms - 1)),
+        key=lambda entry: -entry.range.from_time.ToMilliseconds(),
+    )
+
+
+def _backfilled(each: TimeState, now_ms: int) -> GetTimelineResponse.Entry:
+    run, time_ms = each.run, each.time_ms
+    version, index = (run.version, run.create_index) if run else (0, 0)
+    single = Range(time_ms, time_ms, 1, Outcome.RUN, "", REASON, version, index)
+    entry = GetTimelineResponse.Entry(
+        range=_convert.occurrences(single), run=run_summary(run, now_ms) if run else None
+    )
+    if each.result is not None:
+        entry.result = _convert.RUN_STATE[each.result]
+    return entry
+
+
+def _recorded(
     state: State, job: Job, before_ms: int, now_ms: int
 ) -> Iterator[GetTimelineResponse.Entry]:
-    """Yields timeline entries, newest first. The state may change after the first is yielded."""
     ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
     specs = {each.version: state.definition(job.name, each.version) for each in ranges}
     results = ResultReader(state, job)

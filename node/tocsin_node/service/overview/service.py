@@ -14,6 +14,7 @@ from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import instants_of
 from tocsin_node.planning.graph import Graph, Member, sort_members
+from tocsin_node.planning.states import JobStates
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
 from tocsin_node.service._filters import job_filter
@@ -121,9 +122,12 @@ class OverviewService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        entries = _timeline.entries(state, require_job(state, name), before_ms, now_ms)
+        states, pace = JobStates(state, require_job(state, name)), self._slices.begin()
+        for _ in states.load():
+            await pace.pause_if_expired()
+        entries = _timeline.entries(state, require_job(state, name), states, before_ms, now_ms)
         response = pb.GetTimelineResponse()
-        async for part in self._slices.begin().parts(islice(entries, size), 4):
+        async for part in pace.parts(islice(entries, size), 4):
             response.entries.extend(part)
         response.has_earlier = next(entries, None) is not None
         return response

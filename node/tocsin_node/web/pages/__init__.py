@@ -12,6 +12,7 @@ from tocsin_node.web.pages import (
     cluster,
     editor,
     graph,
+    grid,
     jobs,
     overview,
     runs,
@@ -27,6 +28,7 @@ _JOB = "/jobs/{namespace}/{job}"
 ROUTES = [
     Route("/", page(overview.overview)),
     Route("/forecast", page(overview.forecast)),
+    Route("/grid", page(grid.grid)),
     Route("/jobs", page(jobs.search)),
     Route("/jobs/new", page(editor.new)),
     Route(_JOB, page(jobs.job)),

@@ -14,7 +14,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from jinja2.runtime import Context
 from markupsafe import Markup
 
-from tocsin._display import ORDINARY, escape, last_line, render, shorten
+from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
@@ -114,6 +114,8 @@ TEMPLATES.filters.update(
     output=render,
     last_line=last_line,
     shorten=shorten,
+    params_text=params_text,
+    scheduled=lambda run: run.nominal_time if run.HasField("nominal_time") else run.due_time,
     axis_top=_axis_top,
     job_of=lambda run: run.rpartition("/")[0],
     run_id=lambda run: run.rpartition("/")[2],

@@ -1,0 +1,158 @@
+"""The grid of jobs by day or hour, and the repair of the period that it shows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, time, timedelta
+from itertools import groupby
+from typing import Any
+from urllib.parse import urlencode
+
+from google.protobuf.json_format import MessageToDict
+from starlette.responses import Response
+
+from tocsin._display import covering
+from tocsin.errors import FailedPrecondition, InvalidArgument, Overloaded
+from tocsin.v1 import job_pb2, overview_pb2
+from tocsin_node.web.pages.view import View
+
+TO_REPAIR = ("failed", "cancelled", "missed", "skipped")
+_WORDS = {"leased": "running", "retry_wait": "retrying", "not_due": "not due"}
+_MOMENT = timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    start: datetime  # in the user's zone
+    end: datetime
+    title: str
+
+
+@dataclass(frozen=True, slots=True)
+class Cell:
+    job: str
+    column: Column
+    state: str
+    text: str
+    link: str
+    is_notable: bool  # it is also listed below the grid
+
+
+async def grid(view: View) -> Response:
+    name = view.query("job") or (view.query("namespace") and view.query("namespace") + "/")
+    if not name:
+        summary = await view.scan(overview_pb2.GetOverviewRequest())
+        if len(summary.namespace_jobs) != 1:
+            return view.render("grid_choice", summary=summary)
+        name = min(summary.namespace_jobs) + "/"
+    try:
+        # A follower's grid could contradict the leader's report on a repair.
+        found = await (view.get if view.query("repair") else view.scan)(_request(view, name))
+    except InvalidArgument as error:
+        return view.render("grid", name=name, problem=str(error), columns=[], repair=None)
+    columns = _columns(view, found.grid)
+    rows = [
+        (row, [_cell(row, *each) for each in zip(columns, row.cells, strict=True)])
+        for row in found.grid.rows
+    ]
+    cells = [cell for _, row in rows for cell in row if cell]
+    operated = [row.job for row, _ in rows if view.offers("operator", row.job)]
+    until = min(columns[-1].end - _MOMENT, found.grid.read_time.ToDatetime(UTC))
+    repair = None
+    if view.query("repair") and operated:
+        repair = await _repair(view, operated, columns[0].start, view.instant("until") or until)
+    form = "%b %-d" if view.query("by") == "hour" else "%b %Y"
+    return view.render(
+        "grid",
+        name=name,
+        problem="",
+        found=found,
+        columns=columns,
+        headings=[
+            (text, len(list(g))) for text, g in groupby(f"{c.start:{form}}" for c in columns)
+        ],
+        rows=rows,
+        states={cell.state for cell in cells},
+        notable=[cell for cell in cells if cell.is_notable],
+        may_repair=any(cell.state in (*TO_REPAIR, "blocked") for cell in cells) and bool(operated),
+        links=_links(view, columns, until),
+        repair=repair,
+    )
+
+
+def _request(view: View, name: str) -> overview_pb2.GetJobGridRequest:
+    request = overview_pb2.GetJobGridRequest(
+        name=name, period=view.query("by"), time_zone=str(view.zone), page_token=view.query("page")
+    )
+    if start := view.instant("from"):
+        request.from_time.FromDatetime(start)
+    if end := view.instant("to"):
+        if len(view.query("to")) <= len("2030-01-31") and 1 < end.year < 9999:  # the whole day
+            end = datetime.combine(end.astimezone(view.zone), time.max, view.zone)
+        request.to_time.FromDatetime(end)
+    return request
+
+
+def _columns(view: View, found: overview_pb2.JobGrid) -> list[Column]:
+    starts = [each.ToDatetime(UTC).astimezone(view.zone) for each in found.columns]
+    ends = [each.ToDatetime(UTC) for each in (*found.columns[1:], found.end_time)]
+    form = "%b %-d, %H:%M" if view.query("by") == "hour" else "%a %b %-d"
+    return [Column(start, end, f"{start:{form}}") for start, end in zip(starts, ends, strict=True)]
+
+
+def _cell(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell) -> Cell | None:
+    if not cell.state:
+        return None
+    state = "blocked" if cell.blocked and cell.state == "waiting" else cell.state
+    parts = [_WORDS.get(state, state).capitalize()]
+    if cell.count > 1 or cell.truncated:
+        parts.append(f"{cell.succeeded_count:,} of {cell.count:,}{'+' * cell.truncated} done")
+    if cell.covering_run_count:
+        parts.append(covering(cell.covering_run_count, cell.covered_count))
+    is_notable = state in TO_REPAIR or bool(cell.covering_run_count)
+    return Cell(row.job, column, state, ", ".join(parts), _link(row, column, cell), is_notable)
+
+
+def _link(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell) -> str:
+    """The cell's only run, its list of runs, or the timeline if no run explains its state."""
+    end = _text(column.end)
+    if not cell.run:
+        return f"/jobs/{row.job}?{urlencode({'before': end, 'at': cell.time.ToJsonString()})}"
+    if cell.count <= 1 or cell.covering_run_count:  # That run may belong to another column.
+        return f"/runs/{cell.run}"
+    key = "due" if cell.by_due_time else "nominal"
+    return "/runs?" + urlencode({"job": row.job, "q": f"{key}>={_text(column.start)} {key}<{end}"})
+
+
+def _links(view: View, columns: list[Column], until: datetime) -> dict[str, str]:
+    def link(first: datetime | None, last: datetime | None, **more: str) -> str:
+        ends = {"from": first and _text(first), "to": last and _text(last)}
+        return view.link("", **{"repair": "", "until": "", **ends, **more})
+
+    start, end = columns[0].start.astimezone(UTC), columns[-1].end
+    unit = timedelta(hours=1 if view.query("by") == "hour" else 24)
+    length = unit * len(columns) - unit / 2  # aims at the middle of a column
+    links = {
+        "earlier": link(start - length, start - unit / 2),
+        "plan": link(start, columns[-1].start, repair="plan", until=until.isoformat()),
+    }
+    if until == end - _MOMENT:
+        links |= {"later": link(end, end + length), "latest": link(None, None)}
+    return links
+
+
+async def _repair(view: View, jobs: list[str], start: datetime, end: datetime) -> dict[str, Any]:
+    """The plan of a repair, which also serves as its progress."""
+    request = job_pb2.RepairJobRequest(name=jobs[0], other_jobs=jobs[1:], validate_only=True)
+    request.from_time.FromDatetime(start)
+    request.to_time.FromDatetime(end)
+    try:
+        plan = (await view.call(request)).repair
+    except (InvalidArgument, FailedPrecondition, Overloaded) as error:
+        return {"problem": str(error), "plan": job_pb2.Repair()}
+    request.validate_only = False
+    return {"problem": "", "plan": plan, "body": MessageToDict(request)}
+
+
+def _text(instant: datetime) -> str:
+    return f"{instant.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,0 +1,21 @@
+"""The dashboard of an in-process cluster on virtual time."""
+
+import contextlib
+
+from tests.support.api import free_address
+from tocsin.testing import Cluster
+from tocsin_node.runtime.alarms import Alarms
+from tocsin_node.web import backend
+from tocsin_node.web.serving import serving
+from tocsin_node.web.settings import Settings
+
+
+@contextlib.asynccontextmanager
+async def dashboard(monkeypatch, now):
+    """Yields the cluster and the dashboard's URL."""
+    monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one
+    async with Cluster.embedded(now=now) as cluster:
+        monkeypatch.setattr(backend, "open_channel", lambda to, ca: cluster._embedded.wire.dial(to))
+        address = free_address()
+        async with serving(Settings(endpoints=cluster.client.nodes, listen=address)):
+            yield cluster, f"http://{address}"
