@@ -56,6 +56,7 @@ class Hosts(LeaderLoop):
         # by queue and host, when it was first seen offline
         self._unseen: dict[tuple[str, str], int] = {}
         self._begun_ms = 0  # time of this term's first pass
+        self._is_idle = False  # the last pass found no hosts
         self.next_ms: int | None = None
         sessions.on_hosts = self._wake.set
         replica.subscribe(self._on_changes)
@@ -64,6 +65,8 @@ class Hosts(LeaderLoop):
         self._unseen, self._begun_ms = {}, 0
 
     def _on_changes(self, changes: Changes) -> None:
+        if self._is_idle and changes.state.roster.hosts:  # they came from another shard
+            self._wake.set()
         if self._loop is None or not changes.state.families.lanes:
             return
         if changes.edited or any(
@@ -74,7 +77,8 @@ class Hosts(LeaderLoop):
     async def _pass(self) -> None:
         state, clock = self._replica.state, self._replica.clock
         self._admit_refused()
-        if not (state.roster.hosts or state.families.lanes or self._sessions.by_host):
+        self._is_idle = not (state.roster.hosts or state.families.lanes or self._sessions.by_host)
+        if self._is_idle:
             self.next_ms = None
             await self._wake.wait(None)
             return

@@ -8,7 +8,7 @@ Stored rules change only on an operator's request (service/_tzdata.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from tocsin_node.core.command import SetZones
 from tocsin_node.core.model import CalendarSpec, JobSpec, ZoneRules
@@ -24,12 +24,17 @@ COMMAND_BYTES = 32 * 1024  # most rule bytes per command, unless one zone alone 
 
 
 class ZoneKeeper(LeaderLoop):
-    """Stores zone rules from `database`, the tzdata that is installed on this node."""
+    """Stores zone rules from `database`, the tzdata that is installed on this node.
+
+    Attributes:
+        ask_home: on a shard other than home, returns home's rules for some zones, within a timeout.
+    """
 
     def __init__(self, replica: Replica, database: ZoneDatabase) -> None:
         super().__init__("zones")
         self._replica = replica
         self.database = database
+        self.ask_home: Callable[[list[str], float], Awaitable[list[ZoneRules]]] | None = None
 
     async def know(
         self,
@@ -47,13 +52,22 @@ class ZoneKeeper(LeaderLoop):
         state = self._replica.state
         if state.schema < SetZones.schema:
             return
-        keys = {key for spec in specs for key in zones_of(spec) if key not in state.zones}
-        if keys:
-            await self.keep(sorted(keys), timeout=timeout)
+        await self.know_zones({key for spec in specs for key in zones_of(spec)}, timeout=timeout)
+
+    async def know_zones(self, keys: Iterable[str], *, timeout: float = PROPOSE_TIMEOUT_S) -> None:
+        """Stores the zones that are new here: with home's rules, or else the installed ones."""
+        state = self._replica.state
+        new = sorted(key for key in keys if key not in state.zones)
+        if new and self.ask_home is not None:
+            await self._store(await self.ask_home(new, timeout), timeout)
+        await self.keep([key for key in new if key not in state.zones], timeout=timeout)
 
     async def keep(self, keys: Iterable[str], *, timeout: float = PROPOSE_TIMEOUT_S) -> None:
         """Stores the rules of these zones from the installed tzdata."""
         found = (ZoneRules(key, self.database.release, self.database.rules(key)) for key in keys)
+        await self._store(found, timeout)
+
+    async def _store(self, found: Iterable[ZoneRules], timeout: float) -> None:
         for part in _parts(rules for rules in found if rules.data):
             await self._replica.execute(SetZones(part), timeout=timeout, reserved=True)
 

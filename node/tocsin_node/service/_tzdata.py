@@ -147,14 +147,33 @@ class Tzdata:
                 "update tzdata on the leader, or transfer leadership to an up-to-date node",
             )
         pace, changed = self._slices.begin(), {}
-        for key, release in list(state.zones.items()):
+        is_applied, newest = state.tzdata == database.release, release_order(database.release)
+        for key, release in [*await self._arrived_rules(), *state.zones.items()]:
             data = database.rules(key)
-            if data and data != state.zone_rules[key, release]:
+            is_kept = is_applied and release_order(release) > newest
+            if data and data != state.zone_rules.get((key, release), data) and not is_kept:
                 changed[key] = release
                 keep_rules(key, database.release, data)
             await pace.pause_if_expired()
         rules = state.zones | dict.fromkeys(changed, database.release)
         return _Update(database.release, changed, rules)
+
+    async def _arrived_rules(self) -> list[tuple[str, str]]:
+        """The zone and release of rules that are in use although the shard has chosen others.
+
+        Jobs and calendars keep their rules when they move from another shard.
+        """
+        state, pace = self._replica.state, self._slices.begin()
+        others = state.zone_rules.keys() - state.zones.items()
+        if not others or not state.sharding.is_sharded or zones.is_updating(state):
+            return []
+        used = {(each.spec.time_zone, each.spec.rules) for each in state.calendars.values()}
+        async for part in pace.parts(list(state.jobs), CHECK_EVERY):
+            for spec in {
+                id(job.template): job.template for job in filter(None, map(state.job, part))
+            }.values():
+                used.update(zones.rules_in_use(state, spec))
+        return sorted(used & others)
 
     async def _concerned(self, update: _Update, after: str) -> AsyncIterator[str]:
         """Yields the jobs that use a changed zone, in name order, starting after `after`."""

@@ -12,6 +12,7 @@ from tocsin_node.shards.control.clocks import Clocks
 from tocsin_node.shards.control.lifecycle import Lifecycle
 from tocsin_node.shards.control.old_workers import OldWorkers
 from tocsin_node.shards.control.queues import SharedQueues, add_totals
+from tocsin_node.shards.control.zones import SharedZones
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.moving.parts import add_moves
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
@@ -34,6 +35,7 @@ class ShardNode:
         self.service.implement("GetDirectory", self.routing.directory.get)
         HostStatus(self.replica, self.routing)
         Clocks(self.replica, self.routing)
+        SharedZones(group, peers, procedures)
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)

@@ -10,7 +10,7 @@ its rules change. The newest `RULES_MAX` versions are kept, which limits how far
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 
 from msgspec.structs import replace
 
@@ -111,7 +111,7 @@ def set_zones(state: State, command: SetZones) -> Result:
 def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     """Begins a tzdata update, and returns its bulk operation."""
     release = command.release
-    if state.tzdata == release:
+    if state.tzdata == release and not _catches_up(state, command):
         return Applied(bulk.latest(state, WideKind.TZDATA, release), repeated=True)
     if state.tzdata != command.before:
         return Rejected(Reason.STALE_PLAN, f"the cluster already uses tzdata {state.tzdata}")
@@ -136,6 +136,25 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
             put_calendar(state, replace(calendar, version=state.index, spec=spec))
     total = command.total if changed else 0
     return Applied(bulk.begin(state, WideKind.TZDATA, release, total=total, walk=bool(changed)))
+
+
+def _catches_up(state: State, command: BeginTzdata) -> bool:
+    """Whether a command applies the current release again, to rules from another shard."""
+    is_again = command.before == command.release and bool(command.zones)
+    return state.schema >= 7 and is_again and not is_updating(state)
+
+
+def is_updating(state: State) -> bool:
+    return any(one.kind is WideKind.TZDATA for one in state.wide_active.values())
+
+
+def rules_in_use(state: State, spec: JobSpec) -> Iterator[tuple[str, str]]:
+    """Yields the zone and release of each of a job's schedules and calendars."""
+    for schedule in spec.schedules:
+        if (key := zone_of(schedule)) is not None:
+            yield key, schedule.rules
+    for calendar in state.calendars_of(spec):
+        yield calendar.time_zone, calendar.rules
 
 
 def waits_for_rules(state: State, job: Job, *, zones: Container[str], release: str) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tocsin_node.core.access import team_of
 from tocsin_node.core.model import Host, Run
 from tocsin_node.core.shares import Holdings
@@ -21,12 +23,15 @@ def holder(queue: str, principal: str) -> str:
 class Roster:
     """The hosts of each queue. It is replicated."""
 
-    __slots__ = ("by_queue", "held", "hosts")
+    __slots__ = ("by_queue", "change_count", "held", "hosts", "shared")
 
     def __init__(self) -> None:
         self.hosts: dict[tuple[str, str], Host] = {}  # by queue and name
         self.by_queue: dict[str, dict[str, Host]] = {}
         self.held = Holdings()  # the number of hosts for each result of `holder()`
+        # What home copies to other shards, by "QUEUE NAME", and how often that has changed.
+        self.shared: dict[str, Host] = {}
+        self.change_count = 0
 
     def put(self, host: Host) -> None:
         if (old := self.hosts.get((host.queue, host.name))) is not None:
@@ -34,8 +39,14 @@ class Roster:
         self.held.add(holder(host.queue, host.principal), 1)
         self.hosts[host.queue, host.name] = host
         self.by_queue.setdefault(host.queue, {})[host.name] = host
+        key, row = f"{host.queue} {host.name}", replace(host, revision=0, missed=())
+        if self.shared.get(key) != row:
+            self.shared[key] = row
+            self.change_count += 1
 
     def drop(self, host: Host) -> None:
+        del self.shared[f"{host.queue} {host.name}"]
+        self.change_count += 1
         self.held.add(holder(host.queue, host.principal), -1)
         del self.hosts[host.queue, host.name], self.by_queue[host.queue][host.name]
         if not self.by_queue[host.queue]:

@@ -42,7 +42,7 @@ SECTIONS = {
     # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
     "gates": MOVED,
     "halts": MOVED,
-    "hosts": MOVED,  # the hosts of the namespace's queues; the source keeps them too
+    "hosts": MOVED,  # those of its queues, which the source keeps; home's are also copied
     "jobs": MOVED,
     "ledger": MOVED,
     "moves": LOCAL,
@@ -77,7 +77,7 @@ SECTIONS = {
     "versions": MOVED,
     "wide": MOVED,
     "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
-    "zones": MOVED,
+    "zones": MOVED,  # home's are also copied
 }
 
 # If an attribute of `State` has public fields of its own, each is listed as `attribute.field`,
@@ -162,8 +162,10 @@ FIELDS = {
     "retention.since_index": LOCAL,
     "retention.since_ms": LOCAL,
     "roster.by_queue": DERIVED,
+    "roster.change_count": LOCAL,
     "roster.held": DERIVED,
     "roster.hosts": MOVED,
+    "roster.shared": DERIVED,
     "run_drops_left": LOCAL,
     "run_indexes": DERIVED,  # except for the ledgers that they hold, which move
     "runs": MOVED,
@@ -193,7 +195,7 @@ FIELDS = {
     "transfers.is_installing": DERIVED,
     "transfers.pieces": LOCAL,
     "transfers.purging": DERIVED,
-    "tzdata": LOCAL,
+    "tzdata": LOCAL,  # a new shard starts with home's
     "usage": DERIVED,  # except for the lists of eviction candidates, which are LOCAL
     "versions": MOVED,
     "waiting": DERIVED,

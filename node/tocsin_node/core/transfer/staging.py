@@ -105,7 +105,7 @@ def _incompatible(state: State, manifest: Manifest) -> str:
     if manifest.tzdata != state.tzdata:
         return (
             f"it plans with tzdata {state.tzdata}, and the source with {manifest.tzdata}; "
-            "run `tocsin tzdata update` first"
+            "run `tocsin cluster tzdata apply` first"
         )
     if any(each.kind is WideKind.TZDATA for each in state.wide_active.values()):
         return "it is updating its time zone rules; retry when that has finished"

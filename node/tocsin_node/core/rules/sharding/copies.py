@@ -14,9 +14,10 @@ from msgspec.structs import replace
 
 from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
 from tocsin_node.core.command import CopyChecked, CopyRows
-from tocsin_node.core.model import ScopeKind, ScopeLimits
+from tocsin_node.core.model import Host, ScopeKind, ScopeLimits, ZoneRules
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.limits import put_settings
+from tocsin_node.core.rules.sharding import seeds
 from tocsin_node.core.rules.sharding.shards import merge_shard
 from tocsin_node.core.sharding import Anchor, Placement, Shard
 from tocsin_node.core.store.state import State
@@ -91,6 +92,10 @@ _TABLES = (
         lambda state, placement: state.sharding.put(placement),
         lambda state, key: state.sharding.directory.pop(key, None),
     ),
+    Table("hosts", Host, seeds.host_rows, seeds.put_host, seeds.remove_host),
+    # "tzdata" must precede "zones", because a shard takes the release only while it has no zones.
+    Table("tzdata", str, seeds.release_rows, seeds.put_release, lambda state, key: None),
+    Table("zones", ZoneRules, seeds.zone_rows, seeds.put_zone, lambda state, key: None),
     Table("queues", ScopeLimits, _queues, put_settings, _remove_queue),
     Table(
         "anchors",
@@ -148,6 +153,7 @@ def marker(state: State) -> object:
         len(access.sign_ins.sessions),
         state.sharding.put_count,
         state.index if state.changed_gates else 0,
+        (state.schema, state.roster.change_count, state.tzdata, len(state.zones)),
     )
 
 

@@ -1,0 +1,66 @@
+"""Gives a shard what home knows of hosts and time zones, without undoing what it knows itself.
+
+Unlike the other copied tables, these also change through the shard's own log: workers join every
+shard, and each shard applies a tzdata update itself.
+
+Home offers the rows from schema 7 on. Every node can read them by then, so a shard accepts them
+even if its own schema has yet to follow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import JoinHost, SetZones
+from tocsin_node.core.model import Host, ZoneRules
+from tocsin_node.core.rules import hosts, zones
+from tocsin_node.core.store.state import State
+
+
+def host_rows(state: State) -> Mapping[str, Host]:
+    return state.roster.shared if state.schema >= 7 else {}
+
+
+def put_host(state: State, row: Host) -> None:
+    """Merges home's record of a host. A revision of 0 marks a host that only home has seen."""
+    own = state.roster.hosts.get((row.queue, row.name))
+    if own is None:
+        if hosts.cannot_join(state, JoinHost(row.name, (row.queue,), row.principal, ())) is None:
+            state.roster.put(row)
+        return
+    merged = replace(own, join_time_ms=min(own.join_time_ms, row.join_time_ms))
+    if not own.revision:
+        merged = replace(row, missed=own.missed)
+    elif own.absent_since_ms and not 0 < row.absent_since_ms <= own.absent_since_ms:
+        # Home has seen the host more recently.
+        absent_since_ms = row.absent_since_ms or own.absent_since_ms
+        merged = replace(merged, labels=row.labels, absent_since_ms=absent_since_ms)
+    state.roster.put(merged)
+
+
+def remove_host(state: State, key: str) -> None:
+    queue, _, name = key.partition(" ")
+    own = state.roster.hosts.get((queue, name))
+    if own is not None and not own.revision:
+        state.roster.drop(own)
+
+
+def release_rows(state: State) -> Mapping[str, str]:
+    return {"release": state.tzdata} if state.schema >= 7 and state.tzdata else {}
+
+
+def put_release(state: State, release: str) -> None:
+    if not state.zones:  # nothing has been planned with the shard's own release
+        state.tzdata = release
+
+
+def zone_rows(state: State) -> Mapping[str, ZoneRules]:
+    current = state.zones.items() if state.schema >= 7 else ()
+    return {key: ZoneRules(key, named, state.zone_rules[key, named]) for key, named in current}
+
+
+def put_zone(state: State, rules: ZoneRules) -> None:
+    if rules.key not in state.zones:
+        zones.set_zones(state, SetZones((rules,)))
