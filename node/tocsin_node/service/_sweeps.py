@@ -54,6 +54,15 @@ class SweepRequest:
     current_definition: bool = False
     ignore_needs: bool = False
 
+    def as_of(self, time_ms: int) -> SweepRequest:
+        """Limits the request to the runs that it could have changed at a cluster time."""
+
+        def existed(run: Run, spec: JobSpec) -> bool:
+            since_ms = run.end_time_ms if self.retry else run.create_time_ms
+            return since_ms is not None and since_ms <= time_ms
+
+        return replace(self, filter=replace(self.filter, tests=(existed, *self.filter.tests)))
+
 
 class Sweeps:
     """The requests to cancel or retry runs by filter ("sweeps") that are running on this node."""
@@ -117,18 +126,12 @@ class Sweeps:
         arrival, known = state.moves.arrival, state.requests.find(key)
         if arrival is None or known is None:
             return swept
-
-        def existed(run: Run, spec: JobSpec) -> bool:
-            time_ms = run.end_time_ms if sweep.retry else run.create_time_ms
-            return time_ms is not None and time_ms <= known.time_ms
-
-        earlier = replace(sweep.filter, tests=(existed, *sweep.filter.tests))
+        if swept.is_copy:  # the shard that did the work reports it
+            swept = Sweep(done=True)
         has_arrived = arrival.step is ArrivalStep.ACTIVE
         again = structs.replace(key, id=f"{key.id}.{arrival.epoch}.{has_arrived:d}")
-        more = await self.change(
-            again, replace(sweep, filter=earlier), holder=holder, timeout=timeout
-        )
-        count = more.changed_count
+        more = await self.change(again, sweep.as_of(known.time_ms), holder=holder, timeout=timeout)
+        count = 0 if more.is_copy else more.changed_count
         return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 
     async def count(self, sweep: SweepRequest) -> Counter[str]:

@@ -36,6 +36,7 @@ class CallContext:
         peer: returns the caller's network address, without the port.
         caller, action: who is calling which method; set by the guard.
         namespace: the namespace that the request names, if it names exactly one.
+        accepted_ms: for a repeated change by filter, when the first shard accepted it; else 0.
     """
 
     time_remaining: Callable[[], float | None]
@@ -54,6 +55,7 @@ class CallContext:
     action: str = ""
     namespace: str = ""
     shard: int | None = None
+    accepted_ms: int = 0
 
     def actor(self) -> Actor:
         caller = self.caller

@@ -272,11 +272,12 @@ class RunService:
             )
         return run_pb2.RescheduleRunResponse(run=self._shown(run))
 
-    async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> None:
-        """Raises REQUEST_ID_REUSED if this shard knows the id from another request.
+    async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> int:
+        """Returns when this shard accepted the request, or 0 if it is new.
 
-        Without authentication, all namespaces share their request ids, although a sharded cluster
-        records them by namespace.
+        Raises:
+            RequestError: REQUEST_ID_REUSED. Without authentication, all namespaces share their
+                request ids, although a sharded cluster records them by namespace.
         """
         await self._fresh(False, context)
         requests, reason = self._replica.state.requests, getattr(request, "reason", "")
@@ -292,6 +293,7 @@ class RunService:
         if is_reused:
             message = f"request id {key.id} was used for another request; use a new id"
             raise RequestError("REQUEST_ID_REUSED", message)
+        return known.time_ms if known else 0
 
     async def _retry_downstream(
         self, request: run_pb2.RetryRunsRequest, retried: list[str], context: CallContext
@@ -417,6 +419,8 @@ class RunService:
         body = _sweep_digest(request, sweep.reason)
         key = self._key(context, request.request_id, body, namespace_of(request.parent))
         whose = holder(context.caller, sweep.parent.namespace)
+        if context.accepted_ms:
+            sweep = sweep.as_of(context.accepted_ms)
         swept = await self._sweeps.change(key, sweep, holder=whose, timeout=context.timeout_s())
         if swept.done and not request.parent:
             swept = await self._sweeps.change_arrived(

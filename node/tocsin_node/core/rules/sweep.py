@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Self
 
 _OPEN, _DONE = "sweeping", "swept"
+_COPY = " copy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,15 +20,16 @@ class Sweep:
     matched_count: int = 0
     changed_count: int = 0
     done: bool = False
+    is_copy: bool = False  # the record came with a move, and counts another shard's work
 
     @classmethod
     def read(cls, text: str) -> Self:
         """Parses the output of `words`. Any other text means that the request has not begun."""
-        word, *counts = text.split(" ")
+        word, *counts = text.removesuffix(_COPY).split(" ")
         if word not in (_OPEN, _DONE) or len(counts) != 2 or not all(map(str.isdecimal, counts)):
             return cls()
-        return cls(int(counts[0]), int(counts[1]), word == _DONE)
+        return cls(int(counts[0]), int(counts[1]), word == _DONE, text.endswith(_COPY))
 
     def words(self) -> str:
         word = _DONE if self.done else _OPEN
-        return f"{word} {self.matched_count} {self.changed_count}"
+        return f"{word} {self.matched_count} {self.changed_count}{_COPY * self.is_copy}"

@@ -7,6 +7,7 @@ remaining data refers to.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import Host, ScopeLimits, namespace_of, release_order
+from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
 from tocsin_node.core.transfer.exporting import LENGTH_BYTES
@@ -174,7 +176,10 @@ def _requests(state: State, transfer: Transfer, name: str, rows: Any) -> None:
             index = request.index
             if index in transfer.new_ids and request.subject.count("/") == 1:
                 index = transfer.new_ids[index]
-            requests.load([id_], iter([replace(request, index=index)]))
+            subject = request.subject
+            if state.schema >= 7 and (swept := Sweep.read(subject)).done:
+                subject = dataclasses.replace(swept, is_copy=True).words()
+            requests.load([id_], iter([replace(request, index=index, subject=subject)]))
 
 
 def _request_floors(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:

@@ -17,7 +17,9 @@ from tocsin_node.shards.spanning import parts, totals
 from tocsin_node.shards.spanning.batches import interrupted
 from tocsin_node.shards.spanning.span import Span, Spans
 
-CHECK_ID = "check id"  # as the position of a sweep's part: only check its request id
+# As the position of a sweep's part: only check its request id, and report when it was accepted. Any
+# other position is the earliest such time.
+CHECK_ID = "check id"
 
 
 async def sweep(spans: Spans, method: Method, request: Any, context: CallContext) -> Message:
@@ -27,10 +29,12 @@ async def sweep(spans: Spans, method: Method, request: Any, context: CallContext
     async def merge(span: Span, request: Any) -> Message:
         nonlocal is_begun
         await span.each(span.shards, span.probe)
-        if not request.validate_only:
-            await span.ask_all(request, position=CHECK_ID)
+        checked = {} if request.validate_only else await span.ask_all(request, position=CHECK_ID)
+        # A shard that was added since the first try would otherwise treat a repeat as new.
+        accepted_ms = min(filter(None, (reply.notes for reply in checked.values())), default=0)
         is_begun = True
-        return totals.swept([reply.response for reply in (await span.ask_all(request)).values()])
+        replies = await span.ask_all(request, position=accepted_ms)
+        return totals.swept([reply.response for reply in replies.values()])
 
     try:
         return await spans.run(method, request, context, merge, partial=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -200,12 +201,13 @@ class Spanning:
         return await everywhere.remove_host(self._node, method, request, context)
 
     async def _own_sweep(
-        self, handler: Any, request: Any, context: CallContext, position: str | None
+        self, handler: Any, request: Any, context: CallContext, position: str | int | None
     ) -> Any:
         if position != everywhere.CHECK_ID:
+            context = dataclasses.replace(context, accepted_ms=int(position or 0))
             return await handler(request, context), None
-        await self._services.runs.check_sweep_id(request, context)
-        return run_pb2.CancelRunsResponse(), None  # empty, so it also decodes as a retry's
+        accepted_ms = await self._services.runs.check_sweep_id(request, context)
+        return run_pb2.CancelRunsResponse(), accepted_ms  # empty, so it also decodes as a retry's
 
     async def _own_usage(self, request: Any, context: CallContext, position: None) -> Any:
         response, *notes = await self._services.usage.page(request, context, self._holds)
