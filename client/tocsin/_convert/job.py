@@ -216,6 +216,8 @@ def from_job(message: job_pb2.Job) -> Job:
         resume_time=optional_time(message, "resume_time"),
         held_run_count=message.held_run_count,
         catchup_count=message.catchup_count,
+        catchup_run_count=message.catchup_run_count,
+        warnings=tuple(message.warnings),
         finished=message.finished,
         occurrence_run_count=message.occurrence_run_count,
         start_deadline=optional_duration(message, "start_deadline"),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
+from tocsin._specs.job_related import Related
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy
 
@@ -48,10 +49,11 @@ def validate_all(
         refused: The errors that are returned for their document. Others are raised.
     """
     names = names | {document.name for document in documents}
+    related = Related(documents)
 
     def answer(document: Document) -> Applied | ApiError:
         try:
-            return _validated(client, document.job, names)
+            return _validated(client, document.job, names, related.of(document))
         except refused as error:
             return error
 
@@ -66,14 +68,14 @@ def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
     return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
 
 
-def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
+def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]) -> Applied:
     """Validates a job as if the other jobs in the files were already stored.
 
     Args:
         names: full names of all jobs in the files, which have no dependency cycle.
     """
     try:
-        return client.apply_job(job, validate_only=True)
+        return client.apply_job(job, validate_only=True, related=related)
     except (FailedPrecondition, NotFound) as error:
         named = zip(job.after, comes_after(job), strict=False)
         after = tuple(each for each, name in named if name not in names)
@@ -85,7 +87,7 @@ def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
     rest = replace(job, after=after, needs=needs, needs_timeout=timeout)
     if job.needs and job.overlap_policy is OverlapPolicy.DEFAULT:
         rest = replace(rest, overlap_policy=OverlapPolicy.QUEUE_ALL)
-    applied = client.apply_job(rest, validate_only=True)
+    applied = client.apply_job(rest, validate_only=True, related=related)
     stored = replace(
         applied.job, after=job.after, needs=full_needs(job), needs_timeout=job.needs_timeout
     )

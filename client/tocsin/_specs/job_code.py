@@ -6,7 +6,8 @@ import enum
 import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
+from types import CodeType
 from typing import Any
 
 from tocsin import _values
@@ -55,6 +56,7 @@ class Declaration:
     parameters: Parameters
     warnings: tuple[str, ...]
     assumes_utc: bool  # it has a cron schedule in UTC, and no `tz` option says so
+    uses_time: bool  # its code reads the run's nominal time, and not the times that it covers
 
 
 def read(
@@ -86,8 +88,9 @@ def read(
             Fault("schedule", "expected Cron, Every or At; for text, use cron, every or at")
         )
     payload = _payload(keys.pop("args", {}), parameters, faults)
-    params = _params(keys.pop("params", ()), parameters, faults)
-    parsed = Parsed(_node(keys, line), faults, [])
+    doubts: list[Fault] = []
+    params = _params(keys.pop("params", ()), parameters, faults, doubts)
+    parsed = Parsed(_node(keys, line), faults, doubts)
     job = job_from(parsed, default_zone=tz)
     if job is not None and APP_LABEL in job.labels:
         faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
@@ -104,7 +107,16 @@ def read(
     in_utc = any(isinstance(each, Cron) and each.time_zone == "UTC" for each in job.schedules)
     written = [keys, *(each for each in keys.get("schedules", ()) if isinstance(each, Mapping))]
     assumes_utc = in_utc and not any(matching_key("tz", each) for each in written)
-    return Declaration(Document(where, job, parsed.node), parameters, warnings, assumes_utc)
+    names = _names_in(code) if code else set()
+    uses_time = "nominal_time" in names and not any(each.startswith("covers_") for each in names)
+    document = Document(where, job, parsed.node)
+    return Declaration(document, parameters, warnings, assumes_utc, uses_time)
+
+
+def _names_in(code: CodeType) -> set[str]:
+    """The attributes and globals that a function, or one inside it, refers to."""
+    inner = (each for each in code.co_consts if isinstance(each, CodeType))
+    return set(code.co_names).union(*map(_names_in, inner))
 
 
 def _in_namespace(job: Job, namespace: str) -> Job:
@@ -140,7 +152,9 @@ def _take_schedules(keys: dict[str, Any]) -> list[Schedule]:
     return objects
 
 
-def _params(given: Any, parameters: Parameters, faults: list[Fault]) -> tuple[Param, ...]:
+def _params(
+    given: Any, parameters: Parameters, faults: list[Fault], warnings: list[Fault]
+) -> tuple[Param, ...]:
     """Reads names, `Param` values or a job file's mapping. The signature fills in the rest."""
     if isinstance(given, list | tuple) and all(isinstance(each, Param | str) for each in given):
         objects = {each.name: each for each in given if isinstance(each, Param)}
@@ -150,12 +164,18 @@ def _params(given: Any, parameters: Parameters, faults: list[Fault]) -> tuple[Pa
     if not isinstance(given, Mapping):
         faults.append(Fault("params", "expected a list of names or of Param, or a mapping"))
         return ()
-    declared = {}
+    declared, now = {}, datetime.now(UTC)
     for name, value in given.items():
         own = value if isinstance(value, Mapping) else {"default": value}
         declared[name] = {**parameters.declaration(name), **own}
-        if declared[name].get("default", ...) is None and "default" not in own:
-            faults.append(Fault(f"params.{name}", "a parameter cannot default to None"))
+        default = declared[name].get("default", ...)
+        fix = f'for the day of each run, use params={{"{name}": "today"}}'
+        if default is None and "default" not in own:
+            hint = f"; {fix}" if str(declared[name].get("type")).lower() == "date" else ""
+            faults.append(Fault(f"params.{name}", f"a parameter cannot default to None{hint}"))
+        elif isinstance(default, date) and default in (now.date(), now.astimezone().date()):
+            message = f"the default is stored as {default}, and does not change tomorrow; {fix}"
+            warnings.append(Fault(f"params.{name}", message))
     return job_params.read(declared, faults)
 
 

@@ -68,6 +68,17 @@ _API_PATH = re.compile(r"\bjob\.(?:schedules\[(\d+)\]\.?)?([\w.]*)(\[[^:]*)?(?=:
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _NOT_FINITE = re.compile(r"NaN|[+-]?Infinity|[+-]?\.(?i:inf|nan)")
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
+# Words that other YAML readers, or Python, take for a boolean or null. Here they are text.
+_LOOKALIKES = {
+    written: meant
+    for meant, words in {
+        "true": "true yes on",
+        "false": "false no off",
+        "null": "null None",
+    }.items()
+    for word in words.split()
+    for written in (word, word.capitalize(), word.upper())
+}
 
 
 @dataclass(frozen=True)
@@ -315,6 +326,8 @@ def job_from(
     so_far = len(faults)
     values = {key: _json_of(node, key, reader) for key in _JSON_KEYS if key in tree}
     is_json = len(faults) == so_far
+    for path, value in _untyped(node):
+        _check_text(value, path, reader)
     for key in values:
         tree.pop(key)
     if "payload_base64" in tree:
@@ -491,6 +504,45 @@ def _json_value(node: Node, path: str, reader: _Reader) -> Any:
     if number in (math.inf, -math.inf):
         raise ValueError(f"{text} is too large for a number")
     return number
+
+
+def _untyped(job: Node) -> Iterator[tuple[str, Node]]:
+    """The values of a job, with their paths, whose type follows from how they are written."""
+    for key in _JSON_KEYS:
+        if (found := job.find(key)[1]) is not job:
+            yield key, found
+    params = job.find("params")[1]
+    for name, param in (
+        params.value.items() if params is not job and isinstance(params.value, dict) else ()
+    ):
+        path = join("params", name)
+        if not isinstance(param.value, dict):
+            yield path, param
+        elif param.find("type")[1] is param:
+            for key in ("default", "choices"):
+                if (found := param.find(key)[1]) is not param:
+                    yield join(path, key), found
+
+
+def _check_text(node: Node, path: str, reader: _Reader) -> None:
+    """Warns of each unquoted value that a handler or command would not get as it is written."""
+    if not isinstance(node.value, str):
+        items = node.value.items() if isinstance(node.value, dict) else enumerate(node.value)
+        for key, item in items:
+            _check_text(item, join(path, key), reader)
+        return
+    text = node.value
+    if not node.plain or text in _WORDS:
+        return
+    if text == "None" and path.startswith("kubernetes"):
+        return  # a value of `dnsPolicy`
+    if meant := _LOOKALIKES.get(text):
+        reader.warn(path, f"{text} is sent as text; write {meant}, or '{text}' to keep the text")
+    elif _NUMBER.fullmatch(text) and not text.isdecimal() and math.isfinite(float(text)):
+        number = str(json.loads(text))
+        if number != text.replace(".0e", "e"):  # YAML writers spell 1e+16 as 1.0e+16
+            fix = f"write {shown(text)} to keep the text, or {number}"
+            reader.warn(path, f"{text} is read as the number {number}; {fix}")
 
 
 def _with_keys(error: Exception | str) -> str:

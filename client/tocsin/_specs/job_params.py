@@ -78,6 +78,16 @@ def parse_option(text: str) -> Param:
         raise SpecError(str(error)) from None
 
 
+def option_warnings(params: Sequence[Param]) -> list[str]:
+    """Warns of defaults from `parse_option` that are text, but look like booleans."""
+    return [
+        f"the default of {param.name} is the text {param.default!r}; for a boolean, write "
+        f"{param.name}={param.default.lower()}"
+        for param in params
+        if isinstance(param.default, str) and param.default in ("True", "False", "TRUE", "FALSE")
+    ]
+
+
 def describe(param: Param) -> str:
     """One line for people, such as `pages: integer, default 10, at least 1`."""
     parts = [param.type.lower(), "required"]

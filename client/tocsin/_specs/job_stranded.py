@@ -1,4 +1,7 @@
-"""Names or moves the runs that an edit leaves with a queue or handler that nothing serves."""
+"""Collects the cluster's warnings about stored definitions, and the runs that an edit strands.
+
+A stranded run has a queue or handler that nothing serves. It is either named or moved.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,8 @@ from tocsin.types import Applied, Job
 
 if TYPE_CHECKING:
     from tocsin.client import Client
+
+NAMES_SHOWN = 3
 
 
 @dataclass
@@ -31,7 +36,8 @@ def review_edits(
     client: Client, answers: Iterable[Applied], *, move: bool = False, dry_run: bool = False
 ) -> Review:
     """Call it after storing jobs, with the answers from validating or storing them."""
-    review = Review()
+    answers = list(answers)
+    review = Review(warnings=grouped((each.job.name, each.job.warnings) for each in answers))
     for answer in filter(is_edit, answers):
         job = answer.job
         if move and not dry_run:
@@ -46,6 +52,19 @@ def review_edits(
             advice = "they would be moved" if move else f"to move them, run: {stall.fix}"
             review.warnings.append(f"{job.name}: {_runs(stall)} {stall.message}; {advice}")
     return review
+
+
+def grouped(warnings: Iterable[tuple[str, Iterable[str]]]) -> list[str]:
+    """One line for each distinct warning of some jobs, which starts with their names."""
+    jobs: dict[str, list[str]] = {}
+    for name, texts in warnings:
+        for text in dict.fromkeys(texts):
+            jobs.setdefault(text, []).append(name)
+    lines = []
+    for text, names in jobs.items():
+        more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+        lines.append(f"{', '.join(names[:NAMES_SHOWN])}{more}: {text}")
+    return lines
 
 
 def moved_line(job: str, count: int) -> str:

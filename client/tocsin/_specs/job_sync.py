@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from tocsin._specs import job_merging as merging
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_diff import change_of, stored_job
@@ -29,6 +30,8 @@ from tocsin.errors import (
     NotFound,
     SyncError,
 )
+from tocsin.params import today_zone
+from tocsin.schedule import At
 from tocsin.sync_report import SyncReport
 from tocsin.types import Applied, Job
 
@@ -93,7 +96,11 @@ def sync(
             _store(client, [document for document in layer if document.name in changed], owned)
         resumed = [name for name in resumed if _resume(client, name)]
         paused = _remove_all(client, obsolete)
-    review = review_edits(client, (answer for _, answer in valid), move=move_runs, dry_run=dry_run)
+    reviewed = (
+        _with_code_warnings(each, answer)
+        for each, (_, answer) in zip(declarations, valid, strict=True)
+    )
+    review = review_edits(client, reviewed, move=move_runs, dry_run=dry_run)
     busy = [name for name, job in owned.items() if job.active_run_count and name in declared]
     # An unchanged job's runs are not stranded while an old worker still has their handler.
     for name in busy if move_runs and not dry_run else ():
@@ -135,6 +142,24 @@ def _owned(document: Document, app: str) -> Document:
     return replace(document, job=replace(job, labels={**job.labels, APP_LABEL: app}))
 
 
+def _with_code_warnings(declaration: Declaration, answer: Applied) -> Applied:
+    """Adds the warning about merged times for a function, whose code the cluster cannot see."""
+    job = answer.job
+    repeats = any(not isinstance(each, At) for each in job.schedules)
+    written, effective = _policies(declaration.document.job), _policies(job)
+    found = merging.merge_warnings(merging.USES_TIME, written, effective)
+    is_reported = any(
+        each.startswith((merging.IS_NEEDED, merging.USES_TIME)) for each in job.warnings
+    )
+    if not (declaration.uses_time and repeats) or is_reported:
+        return answer
+    return replace(answer, job=replace(job, warnings=(*job.warnings, *found)))
+
+
+def _policies(job: Job) -> merging.Policies:
+    return merging.Policies(job.misfire_policy.lower(), job.overlap_policy.lower())
+
+
 def _differs(answer: Applied) -> bool:
     return answer.created or answer.changed
 
@@ -149,7 +174,9 @@ def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
         # A job that runs only on demand can get its other arguments from each trigger.
         automatic = bool(job.schedules or job.after or job.notify)
         try:
-            defaults = {param.name: param.default for param in job.params}
+            defaults = {
+                each.name: each.default if today_zone(each) is None else None for each in job.params
+            }
             each.parameters.check(job.payload, defaults, complete=automatic)
         except (TypeError, ValueError) as error:
             yield f"{each.document.where}: args: {error}"

@@ -84,14 +84,14 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _represented(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    """Writes multi-line text as a block, and quotes text that looks like a number."""
-    style = "|" if "\n" in text.strip() else "'" if _NUMBER.fullmatch(text) else None
+    """Writes multi-line text as a block, and quotes text that looks like a number or null."""
+    style = "|" if "\n" in text.strip() else "'" if _NOT_TEXT.fullmatch(text) else None
     if re.search("[\x85\u2028\u2029]", text):
         style = '"'  # YAML reads these as line breaks unless they are escaped.
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 
-_NUMBER = re.compile(r"[-+0-9.eE]+")
+_NOT_TEXT = re.compile(r"[-+0-9.eE]+|None|NONE")
 _Dumper.add_representer(str, _represented)
 
 

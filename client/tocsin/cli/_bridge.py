@@ -75,6 +75,16 @@ def validate_job(job: Job, config: Config | None) -> None:
     offline.validate(_convert.to_job(job), config)
 
 
+def offline_warnings(job: Job, related: Sequence[Job], config: Config | None) -> list[str]:
+    """`Job.warnings` of a valid job, without a cluster."""
+    from tocsin import _convert
+    from tocsin_node.service.jobs import offline
+
+    now_ms = int(datetime.now(UTC).timestamp() * 1000)
+    others = [_convert.to_job(each) for each in related]
+    return offline.warnings(_convert.to_job(job), others, config, now_ms)
+
+
 def preview_offline(
     schedules: Sequence[Schedule], after: datetime | None = None, count: int = 1
 ) -> Preview:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import TYPE_CHECKING
 
+from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron, Schedule
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 DESCRIBED_MAX = 50  # jobs; warnings cover all of them
-NAMES_SHOWN = 3
 
 
 def note_schedules(client: Client, jobs: Iterable[Job]) -> None:
@@ -29,7 +29,7 @@ def note_schedules(client: Client, jobs: Iterable[Job]) -> None:
 def print_notes(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> None:
     """Prints each distinct warning once, with the jobs that it applies to."""
     preview = cache(preview)
-    warnings: dict[str, list[str]] = {}
+    warnings: list[tuple[str, list[str]]] = []
     count = 0
     for count, job in enumerate((job for job in jobs if job.schedules), start=1):
         found = _policy_warnings(job)
@@ -38,15 +38,13 @@ def print_notes(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> 
                 _output.note(f"{job.name} runs {preview(schedule).descriptions[0]}")
             if isinstance(schedule, Cron):
                 found += preview(schedule).warnings
-        for warning in dict.fromkeys(found):
-            warnings.setdefault(warning, []).append(job.name)
+        warnings.append((job.name, found))
     if count > DESCRIBED_MAX:
         _output.note(
             f"{count - DESCRIBED_MAX} more jobs have schedules; see tocsin job preview JOB"
         )
-    for warning, names in warnings.items():
-        more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-        _output.note(f"warning: {', '.join(names[:NAMES_SHOWN])}{more}: {warning}")
+    for line in grouped(warnings):
+        _output.note(f"warning: {line}")
 
 
 def _policy_warnings(job: Job) -> list[str]:

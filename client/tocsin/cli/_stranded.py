@@ -1,4 +1,4 @@
-"""Names or moves the runs that an edit strands."""
+"""Prints the warnings about stored definitions, and names or moves the runs that they strand."""
 
 from __future__ import annotations
 

@@ -86,6 +86,7 @@ class JobCalls(RunCalls):
         args: Mapping[str, Any] | None = None,
         request_id: str | None = None,
         validate_only: bool = False,
+        related: Sequence[Job] = (),
         **fields: Unpack[JobFields],
     ) -> Applied:
         """Creates a job or replaces its whole definition. An identical definition changes nothing.
@@ -98,6 +99,7 @@ class JobCalls(RunCalls):
                 A function also supplies the default queue.
             schedule: One schedule or several. Without one, the job runs only on demand.
             args: The handler's keyword arguments, which are stored as the JSON payload.
+            related: Up to 32 jobs that you are about to store. They affect only `Job.warnings`.
             fields: Other fields of `Job`, such as `queue` or `retry_policy`.
 
         Raises:
@@ -124,6 +126,7 @@ class JobCalls(RunCalls):
             allow_missing=True,
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
+            related=map(_convert.to_job, related),
         )
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)

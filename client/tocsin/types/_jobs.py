@@ -190,6 +190,8 @@ class Job:
         dead_letter_count: Output only. The number of retained runs that ended as FAILED.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
         stalls: Output only. What keeps the job from running until someone acts.
+        warnings: Output only. Likely mistakes in the definition. Only the calls that create or
+            change one job set it.
         uid: Output only. The log index of the job's creation.
         etag: The log index of its last change. If not 0, `apply_job` fails when the job has
             changed.
@@ -218,6 +220,8 @@ class Job:
         host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
+        catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
+            run would cover several occurrences.
         held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
             pause, that a resume would start. `get_job` sets them.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that
@@ -270,6 +274,7 @@ class Job:
     dead_letter_count: int = 0
     waits_for: str = ""
     stalls: tuple[Stall, ...] = field(default=(), compare=False)
+    warnings: tuple[str, ...] = field(default=(), compare=False)
     uid: int = 0
     etag: int = 0
     paused: bool = False
@@ -295,6 +300,7 @@ class Job:
     resume_time: datetime | None = None
     held_run_count: int = 0
     catchup_count: int = 0
+    catchup_run_count: int = 0
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None
     params: Sequence[Param] = ()

@@ -13,6 +13,7 @@ from tocsin._specs.job_fields import (
     FIELDS,
 )
 from tocsin._specs.job_owners import edit_warnings
+from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
@@ -31,6 +32,7 @@ from tocsin.cli.job._summary import (
 )
 from tocsin.schedule import At
 from tocsin.types import (
+    Applied,
     Job,
     OverlapPolicy,
 )
@@ -77,11 +79,11 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
             stored = applied.job
             for warning in edit_warnings(old, stored) if old and applied.changed else ():
                 _warn(warning)
-            _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
             verb = "create" if applied.created else "update" if applied.changed else ""
         else:
             stored = client.create_job(definition, validate_only=dry_run)
-            verb = "create"
+            applied, verb = Applied(job=stored, created=True, changed=True), "create"
+        _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
         note_schedules(client, [stored])
         missing = "" if dry_run else missing_worker(client, stored)
     done = f"would {verb}" if dry_run else f"{verb}d"
@@ -98,7 +100,7 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         for line in difference_lines(old, stored):
             _output.note(line)
         _output.note("--update resets omitted options; tocsin job update keeps them")
-    for warning in interval_warnings(options):
+    for warning in (*interval_warnings(options), *option_warnings(options["params"])):
         _output.note(f"warning: {warning}")
     if missing:
         _output.note(missing)

@@ -146,7 +146,7 @@ def apply(
         results, edits = [], []
         for document, answer in zip(documents, _validated(client, documents), strict=True):
             results.append(result_of(document, answer))
-            if isinstance(answer, Applied) and is_edit(answer):
+            if isinstance(answer, Applied) and (is_edit(answer) or answer.job.warnings):
                 edits.append(answer)
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []

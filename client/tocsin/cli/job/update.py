@@ -15,6 +15,7 @@ from tocsin._specs.job_builder import interval_warnings
 from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_owners import edit_warnings
+from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_patch import Patch
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.job_words import dumped
@@ -80,7 +81,7 @@ def update(
             dry_run=dry_run,
             move=move_runs,
         )
-    for warning in interval_warnings(options):
+    for warning in (*interval_warnings(options), *option_warnings(options["params"])):
         _output.note(f"warning: {warning}")
 
 

@@ -8,8 +8,10 @@ import click
 
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import BadDocuments
+from tocsin._specs.job_related import Related
+from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
-from tocsin.cli._bridge import checked_config, preview_offline, validate_job
+from tocsin.cli._bridge import checked_config, offline_warnings, preview_offline, validate_job
 from tocsin.cli._files import BadInput, list_files
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
@@ -44,6 +46,12 @@ def validate(settings: Settings, /, *, paths: Sequence[str], recursive: bool) ->
     if faults:
         raise BadInput(BadDocuments(faults).format_message())
     print_notes(lambda schedule: preview_offline([schedule]), (each.job for each in read.good))
+    related = Related(read.good)
+    found = (
+        (each.name, offline_warnings(each.job, related.of(each), config)) for each in read.good
+    )
+    for line in grouped(found):
+        _output.note(f"warning: {line}")
     _output.show_list(
         settings,
         [document.name for document in read.good],

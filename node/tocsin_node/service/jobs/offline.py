@@ -10,8 +10,10 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.config import Config, parse
+from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Fire, describe, preview, surprises
 from tocsin_node.service import _convert
+from tocsin_node.service.jobs.review import Review, read_related
 
 _SMALLEST_CLUSTER = """
 version: 1
@@ -27,6 +29,16 @@ def validate(job: job_pb2.Job, config: Config | None = None) -> None:
     admission.job_name(job.name, "job.name", faults)
     admission.job_spec(job, faults, config or _default_config())
     _raise_if_any(faults)
+
+
+def warnings(
+    job: job_pb2.Job, related: Sequence[job_pb2.Job], config: Config | None, now_ms: int
+) -> list[str]:
+    """The warnings that a cluster without jobs would give for a valid job."""
+    faults, config = Violations(), config or _default_config()
+    name = admission.job_name(job.name, "job.name", faults)
+    review = Review(State(), read_related(related, faults, config), lambda _: True, now_ms)
+    return review.warnings(name, job, admission.job_spec(job, faults, config))
 
 
 def preview_schedules(

@@ -6,7 +6,7 @@ job has changed meanwhile, it is planned again. service/base.py implements this 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import cast
 
 from msgspec.structs import replace
@@ -36,6 +36,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply, _pauses
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
+from tocsin_node.service.jobs.review import Review, read_related
 from tocsin_node.service.stalls.service import Stalls
 
 # Asks the home shard to let this shard's jobs use queues that have limits. Its arguments are (job,
@@ -71,6 +72,7 @@ class JobWrites(ServiceBase):
         key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
         faults.refuse_if_any()
         self._require_permission(context, name, spec)
+        warnings = self._review({}, context).warnings(name, request.job, spec)
 
         def decide() -> Command | Known:
             if self._repeated(key) is None:
@@ -85,7 +87,9 @@ class JobWrites(ServiceBase):
             await self._zones.know([spec], timeout=context.timeout_s())
             await self._claim([(name, spec.queue)], context)
         job = await self._change(decide, context)
-        return job_pb2.CreateJobResponse(job=self._shown(job, name))
+        response = job_pb2.CreateJobResponse(job=self._shown(job, name))
+        response.job.warnings.extend(warnings)
+        return response
 
     async def UpdateJob(  # noqa: N802
         self, request: job_pb2.UpdateJobRequest, context: CallContext
@@ -104,8 +108,10 @@ class JobWrites(ServiceBase):
             etag,
             request.allow_missing,
         )
+        related = read_related(request.related, faults, self._replica.config)
         faults.refuse_if_any()
         self._require_permission(context, name, spec)
+        warnings = self._review(related, context).warnings(name, request.job, spec)
 
         def decide() -> Command | Known:
             index = self._repeated(key)
@@ -146,7 +152,12 @@ class JobWrites(ServiceBase):
         if (stored := self._replica.state.job(name)) is not None:
             stalls = self._stalls.diagnosis(context.caller).of(stored, spec)
             response.job.stalls.extend(stall.to_proto(name) for stall in stalls)
+        response.job.warnings.extend(warnings)
         return response
+
+    def _review(self, related: Mapping[str, JobSpec], context: CallContext) -> Review:
+        replica = self._replica
+        return Review(replica.state, related, context.caller.sees, replica.clock.now_ms())
 
     async def ApplyJobs(  # noqa: N802
         self, request: job_pb2.ApplyJobsRequest, context: CallContext

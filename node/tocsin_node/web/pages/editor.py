@@ -55,7 +55,7 @@ async def preview(request: Request) -> Response:
     # The schedule can be previewed before the rest is filled in.
     placeholders = {"job": "new", "command": "true", "handler": "h", "url": "https://a.example"}
     try:
-        job = await _job(placeholders | {key: value for key, value in form.items() if value})
+        job, _ = await _job(placeholders | {key: value for key, value in form.items() if value})
         namespace = namespace_of(full_name(job.name))
         asked = job_pb2.PreviewFireTimesRequest(
             name=job.name if form.get("etag", "0") != "0" else "",
@@ -75,7 +75,7 @@ async def review(request: Request) -> Response:
     form = await _read_form(view)
     etag = form.get("etag", "0")
     try:
-        job = await _job(form)
+        job, warnings = await _job(form)
         proposed = await _validated(view, job)
         stored = await _stored(view, proposed.name)
         before = dumped(await _document(view, stored)).splitlines() if stored else []
@@ -85,6 +85,8 @@ async def review(request: Request) -> Response:
     if stored and etag == "0":
         return view.render("_review", problem=f"A job named {stored.name} already exists.")
     job.etag = stored.etag if stored else 0
+    warnings += [f"{proposed.name}: {warning}" for warning in proposed.warnings]
+    warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
     diff = await asyncio.to_thread(list, difflib.unified_diff(before, after, n=1000))
     return view.render(
         "_review",
@@ -93,7 +95,7 @@ async def review(request: Request) -> Response:
         exists=stored is not None,
         conflict=str(job.etag) != etag,
         diff=diff[3:],
-        warnings=edit_warnings(from_job(stored), from_job(proposed)) if stored else [],
+        warnings=warnings,
         stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
         body={"job": MessageToDict(job)},
     )
@@ -107,9 +109,10 @@ async def _read_form(view: View) -> dict[str, str]:
     return form
 
 
-async def _job(form: dict[str, str]) -> job_pb2.Job:
+async def _job(form: dict[str, str]) -> tuple[job_pb2.Job, list[str]]:
     try:
-        return to_job(await asyncio.to_thread(job_of, form))
+        job, warnings = await asyncio.to_thread(job_of, form)
+        return to_job(job), warnings
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(str(error)) from None
 

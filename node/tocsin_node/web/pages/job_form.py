@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from tocsin._input.files import no_file_access
-from tocsin._specs.job_documents import BadDocuments, read_documents
+from tocsin._input.tree import Fault
+from tocsin._specs.job_documents import read_what_is_good
 from tocsin._specs.job_words import dumped
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
@@ -39,8 +40,8 @@ def form_of(document: Mapping[str, Any]) -> dict[str, str]:
     return form
 
 
-def job_of(form: Mapping[str, str]) -> Job:
-    """Builds a job from the form. Raises InvalidArgument with one line per error."""
+def job_of(form: Mapping[str, str]) -> tuple[Job, list[str]]:
+    """Returns the form's job and warnings. Raises InvalidArgument with one line per error."""
     document: dict[str, Any] = {
         key: form[key] if key in ("command", "description") else form[key].strip()
         for key in _enabled(form)
@@ -52,20 +53,21 @@ def job_of(form: Mapping[str, str]) -> Job:
     if calendars := form.get("exclude", "").replace(",", " ").split():
         document["exclude"] = calendars
     more = form.get("more", "").removesuffix("\n") + "\n"
-    try:
-        with no_file_access():  # `payload: "@FILE"` would read this server's files
-            first, *others = read_documents({"form": more + dumped(document)})
-    except BadDocuments as error:
-        lines = []
-        for fault in error.faults:
-            key = "".join(fault.path.split(", ", 2)[2:])
-            in_yaml = more.strip() and fault.line and fault.line <= more.count("\n")
-            line = f"More settings, line {fault.line}" if in_yaml else ""
-            lines.append(": ".join(filter(None, (line, key, fault.message))))
-        raise InvalidArgument("\n".join(lines)) from None
+    with no_file_access():  # `payload: "@FILE"` would read this server's files
+        read = read_what_is_good({"form": more + dumped(document)})
+    if read.faults:
+        raise InvalidArgument("\n".join(_located(fault, more) for fault in read.faults))
+    first, *others = read.good
     if others:
         raise InvalidArgument("More settings must not contain a second job")
-    return first.job
+    return first.job, [_located(warning, more) for warning in read.warnings]
+
+
+def _located(fault: Fault, more: str) -> str:
+    key = "".join(fault.path.split(", ", 2)[2:])
+    in_yaml = more.strip() and fault.line and fault.line <= more.count("\n")
+    line = f"More settings, line {fault.line}" if in_yaml else ""
+    return ": ".join(filter(None, (line, key, fault.message)))
 
 
 def _enabled(form: Mapping[str, str]) -> list[str]:

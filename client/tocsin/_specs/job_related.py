@@ -1,0 +1,34 @@
+"""Selects the definitions in a set of files that the cluster needs to review one of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tocsin._specs.job_documents import Document, comes_after, full_needs
+from tocsin.types import Job
+
+RELATED_MAX = 32
+
+
+class Related:
+    def __init__(self, documents: Sequence[Document]) -> None:
+        self._jobs = {each.name: each.job for each in documents}
+        self._needed_by = {
+            need.job: each.name
+            for each in documents
+            for need in (full_needs(each.job) if each.job.needs else ())
+            if need.only == "all"
+        }
+
+    def of(self, document: Document) -> list[Job]:
+        """One job that needs it, its upstream jobs, and itself if it has any of those."""
+        above = [name for name in reversed(comes_after(document.job)) if name in self._jobs]
+        below = self._needed_by.get(document.name)
+        names = dict.fromkeys(filter(None, (below, document.name if above else None, *above)))
+        return [_outline(self._jobs[name]) for name in names][:RELATED_MAX]
+
+
+def _outline(job: Job) -> Job:
+    return Job(
+        name=job.name, handler="related", schedules=job.schedules, needs=job.needs, after=job.after
+    )

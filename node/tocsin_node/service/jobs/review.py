@@ -1,0 +1,170 @@
+"""Finds likely mistakes in a valid definition, for `Job.warnings`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from tocsin._specs import job_merging as merging
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.config import Config
+from tocsin_node.core.model import JobSpec, Need, Overlap, ScheduleKind
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.pairing import Pairing, Timeline
+from tocsin_node.planning.windows import zone_of
+from tocsin_node.schedule import BadSchedule
+
+RELATED_MAX = 32
+_DEPENDANTS_MAX = 100  # that are examined
+_NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
+_COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
+
+
+def read_related(
+    jobs: Sequence[job_pb2.Job], faults: Violations, config: Config
+) -> dict[str, JobSpec]:
+    """The valid definitions by name. An invalid one is reported by its own request."""
+    if len(jobs) > RELATED_MAX:
+        faults.expected("related", f"{len(jobs)} jobs", f"at most {RELATED_MAX}")
+        return {}
+    found = {}
+    for job in jobs:
+        own = Violations()
+        name, spec = admission.job_name(job.name, "name", own), admission.job_spec(job, own, config)
+        if not own.found:
+            found[name] = spec
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    """Reviews definitions among the stored jobs that the caller sees, and the related ones."""
+
+    state: State
+    related: Mapping[str, JobSpec]
+    sees: Callable[[str], bool]
+    now_ms: int
+
+    def warnings(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
+        """Call it before storing the job: some warnings are given only when a setting is added."""
+        if (own := self.related.get(name)) is not None:
+            spec = replace(spec, needs=own.needs, after=own.after)
+        stored = self.state.job(name)
+        before = None if stored is None else stored.template
+        found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
+        for need in spec.needs:
+            found += self._of_new_need(need, before)
+            try:
+                found += self._of_pairing(name, spec, need)
+            except BadSchedule:
+                continue  # A stored schedule that cannot be planned raises its own alert.
+        return found
+
+    def _spec(self, name: str) -> JobSpec | None:
+        if name in self.related:
+            return self.related[name]
+        job = self.state.job(name) if self.sees(name) else None
+        return None if job is None else job.spec
+
+    def _of_merging(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
+        if not _repeats(spec) or _COVERED_TIMES.search(spec.payload):
+            return []
+        if self._is_needed(name):
+            reason = merging.IS_NEEDED
+        elif _NOMINAL_TIME.search(spec.payload) or any(
+            param.today_zone is not None for param in spec.params
+        ):
+            reason = merging.USES_TIME
+        else:
+            return []
+        effective = _policies(spec)
+        chosen = merging.Policies(
+            effective.misfire if written.misfire_policy else "",
+            effective.overlap if written.overlap_policy else "",
+        )
+        return merging.merge_warnings(reason, chosen, effective)
+
+    def _is_needed(self, name: str) -> bool:
+        stored = islice(self.state.needed_by.get(name, ()), _DEPENDANTS_MAX)
+        specs = filter(None, map(self._spec, chain(self.related, stored)))
+        return any(_needs_every_time(spec, name) for spec in specs)
+
+    def _of_new_need(self, need: Need, before: JobSpec | None) -> Iterator[str]:
+        """A stored job does not record whether its policies were chosen, so this warns once."""
+        is_known = before is not None and _needs_every_time(before, need.job)
+        if need.only_last or is_known or need.job in self.related:
+            return
+        upstream = self._spec(need.job)
+        if upstream is None or not _repeats(upstream) or _COVERED_TIMES.search(upstream.payload):
+            return
+        if changes := merging.changes_to_separate(_policies(upstream)):
+            flags = " ".join(f"--{key} {value}" for key, value in changes.items())
+            yield (
+                f"it needs {need.job}, where {merging.RISK}; to give each time its own run: "
+                f"tocsin job update {need.job} {flags}"
+            )
+
+    def _of_pairing(self, name: str, spec: JobSpec, need: Need) -> list[str]:
+        if (upstream := self._spec(need.job)) is None or not upstream.schedules:
+            return []
+        pairing = Pairing(self._timeline(name, spec), need, self._timeline(need.job, upstream))
+        if (day := pairing.moved_day(self.now_ms)) is not None:
+            fix = "use match: day, with an offset in whole days if you need one"
+            if pairing.job.zone.key != pairing.upstream.zone.key:
+                fix = "give both jobs one time zone" + ("" if need.same_day else f", or {fix}")
+            return [
+                f"when the clocks change, its run of {day} needs a different run of {need.job} "
+                f"than usual; {fix}"
+            ]
+        if pairing.uses_an_earlier_day(self.now_ms):
+            return [
+                f"it is due before {need.job}, so it uses that job's run from an earlier day; add "
+                "match: day to wait for the same day's, and offset: -1d to keep the day before's"
+            ]
+        return []
+
+    def _timeline(self, name: str, spec: JobSpec) -> Timeline:
+        job = self.state.job(name)
+        return Timeline(spec, self.now_ms if job is None else job.anchor_time_ms)
+
+    def _of_after(
+        self, written: job_pb2.Job, spec: JobSpec, before: JobSpec | None
+    ) -> Iterator[str]:
+        names = list(dict.fromkeys(each.job for each in spec.after))
+        if len(names) > 1 and (before is None or before.after != spec.after):
+            yield (
+                f"after starts it once for each run of {' or '.join(names)}, and does not wait for "
+                "all of them; to wait for all, give it a schedule and use needs"
+            )
+        if not names or spec.schedules:
+            return
+        if written.overlap_policy and spec.overlap in (Overlap.SKIP, Overlap.CANCEL_RUNNING):
+            yield (
+                f"overlap {_policies(spec).overlap} applies only to scheduled runs; every run that "
+                "after starts is queued, and none is dropped"
+            )
+        zones = {zone_of(each).key for each in filter(None, map(self._spec, names))} - {"UTC"}
+        for param in spec.params if zones else ():
+            if param.today_zone == "":
+                yield (
+                    f"it has no schedule, so {param.name} defaults to the day in UTC; for its "
+                    f"upstream job's day, use the default: today in {min(zones)}"
+                )
+
+
+def _policies(spec: JobSpec) -> merging.Policies:
+    return merging.Policies(spec.misfire.name.lower(), spec.overlap.name.lower())
+
+
+def _repeats(spec: JobSpec) -> bool:
+    return any(each.kind is not ScheduleKind.AT for each in spec.schedules)
+
+
+def _needs_every_time(spec: JobSpec, upstream: str) -> bool:
+    return any(need.job == upstream and not need.only_last for need in spec.needs)
