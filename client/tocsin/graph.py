@@ -19,6 +19,8 @@ class GraphNode:
             `pending`, `unknown`, `not_due`, `succeeded` or `excluded`. Otherwise `no_run`.
         from_time, to_time: The earliest and the latest matching time.
         count, succeeded_count: How many times match, and how many of them have succeeded.
+        merged_run_count, merged_time_count: How many of their runs cover several times, and how
+            many times those runs cover.
         truncated: More times match than were examined.
         run: The first stored run in that state. Empty if several times all succeeded.
         reason: What that run waits for, or which need it failed for.
@@ -38,6 +40,8 @@ class GraphNode:
     run: str = ""
     reason: str = ""
     omitted_count: int = 0
+    merged_run_count: int = 0
+    merged_time_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

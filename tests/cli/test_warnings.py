@@ -1,90 +1,228 @@
-"""What is likely to be a mistake is said, before it is one where it can be."""
+"""Likely mistakes in definitions, as every way of storing a job reports them."""
 
-from __future__ import annotations
+import pytest
 
-from collections.abc import Callable
+from tocsin import Worker
 
-from click.testing import Result
-
-from tests.support.cli import FakeClient, make_job, make_worker
-from tocsin.types import After, AfterCondition
-
-Tocsin = Callable[..., Result]
+MERGES = "one run may cover several scheduled times"
+NEW_YORK = "tz: America/New_York"
 
 
-def follow(client: FakeClient) -> None:
-    client.jobs["default/hello"] = make_job("default/hello")
-    client.jobs["default/then"] = make_job(
-        "default/then", after=[After("default/hello", AfterCondition.SUCCESS)]
+def warnings(result):
+    return [line for line in result.stderr.splitlines() if line.startswith("warning: ")]
+
+
+def applied(team, *jobs):
+    """The warnings of a file. A dry run, the first apply and a second one must agree."""
+    text = "".join(f"- {{{job}}}\n" for job in jobs)
+    first, *others = (
+        warnings(team.tocsin(f"job apply -f - {flag}", text)) for flag in ("--dry-run", "", "")
+    )
+    assert others == [first, first]
+    return first
+
+
+@pytest.mark.parametrize(
+    ("policies", "advice"),
+    [
+        ("", "set misfire to all and overlap to queue_all"),
+        ("overlap: queue_all", "set misfire to all,"),
+        ("overlap: allow", "set misfire to all,"),
+        ("misfire: all, overlap: queue_all", None),
+        ("misfire: latest", None),
+        ("overlap: queue_one", None),
+        ("overlap: skip", None),
+    ],
+)
+async def test_a_needed_job_that_merges_times_by_default(team, policies, advice):
+    found = applied(
+        team,
+        "job: b, cron: 0 0 * * *, handler: work, needs: a",
+        f"job: a, cron: 0 * * * *, handler: work, {policies}",
+    )
+    assert len(found) == bool(advice)
+    for line in found:
+        assert line.startswith("warning: default/a: other jobs need its runs")
+        assert MERGES in line
+        assert advice in line
+
+
+@pytest.mark.parametrize(
+    ("work", "warns"),
+    [
+        ("every: 1h, command: 'load $TOCSIN_NOMINAL_TIME'", True),
+        ("every: 1h, url: 'https://example.com/{{nominal_time}}'", True),
+        ("every: 1h, handler: work, params: {day: {type: date, default: today}}", True),
+        ("every: 1h, command: 'load $TOCSIN_NOMINAL_TIME $TOCSIN_COVERS_TO'", False),
+        ("every: 1h, command: load", False),
+        ("at: '2028-01-01T00:00:00Z', command: 'load $TOCSIN_NOMINAL_TIME'", False),
+    ],
+)
+async def test_a_job_that_uses_its_scheduled_time(team, work, warns):
+    found = applied(team, f"job: a, {work}")
+    assert ["uses its scheduled time" in line for line in found] == [True] * warns
+
+
+async def test_commands_warn_when_a_need_is_added_to_a_job_that_merges(team):
+    assert not warnings(team.tocsin("job create a --every 1h --handler work"))
+    (line,) = warnings(team.tocsin("job create b --every 1h --handler work --needs a"))
+    assert "it needs default/a" in line
+    assert "job update default/a --misfire all" in line
+    assert not warnings(team.tocsin("job update b --priority 3"))
+    (line,) = warnings(team.tocsin("job create a --every 1h --handler work --update"))
+    assert MERGES in line
+    assert not warnings(team.tocsin("job create c --every 1h --handler work --needs a:only=last"))
+    team.tocsin("job update a --misfire all --overlap queue_all")
+    assert not warnings(team.tocsin("job update c --needs a"))
+
+
+async def test_a_sync_has_the_same_warnings_and_reads_the_functions(team):
+    worker = Worker(app="shop")
+
+    @worker.job(every="1h")
+    def needed(): ...
+
+    @worker.job(every="1h", needs=needed)
+    def timed(ctx):
+        return [ctx.nominal_time for _ in range(2)]
+
+    @worker.job(every="1h")
+    def covering(ctx):
+        return ctx.nominal_time, ctx.covers_to
+
+    @worker.job(every="1h", misfire="latest")
+    def decided(ctx):
+        return ctx.nominal_time
+
+    for dry_run in (True, False):
+        report = worker.sync(team.cluster.sync_client(), dry_run=dry_run)
+        assert sorted(line.partition(", but")[0] for line in report.warnings) == [
+            "default/needed: other jobs need its runs",
+            "default/timed: it uses its scheduled time",
+        ]
+
+
+def pair(report, need, load=f"cron: 0 4 * * *, {NEW_YORK}"):
+    return (
+        f"job: load, {load}, handler: work, misfire: latest",
+        f"job: report, cron: {report}, {NEW_YORK}, handler: work, needs: [{{job: load, {need}}}]",
     )
 
 
-def test_deleting_what_others_come_after_needs_yes(tocsin: Tocsin, client: FakeClient) -> None:
-    follow(client)
-    refused = tocsin("job", "delete", "hello")
-    assert refused.exit_code == 2
-    assert "default/then would no longer be triggered" in refused.stderr
-    assert "default/hello" in client.jobs
-    done = tocsin("job", "delete", "hello", "--yes")
-    assert done.exit_code == 0
-    assert "warning: hello will no longer trigger default/then" in done.stderr
-    assert "default/hello" not in client.jobs
+@pytest.mark.parametrize(
+    ("jobs", "day"),
+    [
+        (pair("0 0 * * *", "offset: 4h"), "2027-11-07"),
+        (pair("0 0 * * 0", "offset: 4h"), "2027-11-07"),
+        (pair("0 6 * * *", "offset: -26h"), "2027-03-14"),
+        (pair("0 6 * * *", "offset: 0s", "cron: 0 11 * * *"), "2027-03-14"),
+        (pair("0 0 * * *", "offset: 5h"), None),
+        (pair("0 0 * * 3", "offset: 4h"), None),
+        (pair("0 4 * * *", "offset: -1d"), None),
+        (pair("0 0 * * *", "match: day"), None),
+        (pair("0 0 * * *", "match: day", "cron: 0 11 * * *"), None),
+        (pair("0 0 * * *", "offset: 4h", f"cron: 0 * * * *, {NEW_YORK}"), None),
+    ],
+)
+async def test_a_need_that_moves_when_the_clocks_change(team, jobs, day):
+    found = applied(team, *jobs)
+    assert len(found) == bool(day)
+    for line in found:
+        assert f"its run of {day}" in line
+        assert "clocks change" in line
+        assert "match: day" in line
 
 
-def test_deleting_them_together_is_no_mistake(tocsin: Tocsin, client: FakeClient) -> None:
-    follow(client)
-    result = tocsin("job", "delete", "hello", "then")
-    assert result.exit_code == 0
-    assert not client.jobs
+@pytest.mark.parametrize(
+    ("report", "need", "load", "warns"),
+    [
+        ("0 21 * * *", "", "2 21 * * *", True),
+        ("0 0 * * 1", "", "0 1 * * *", True),
+        ("0 21 * * *", "match: day", "2 21 * * *", False),
+        ("0 21 * * *", "match: day, offset: -1d", "2 21 * * *", False),
+        ("0 21 * * *", "", "0 21 * * *", False),
+        ("0 0 * * *", "", "5 * * * *", False),
+        ("0 * * * *", "", "0 4 * * *", False),
+    ],
+)
+async def test_a_job_that_is_due_before_its_input(team, report, need, load, warns):
+    found = applied(team, *pair(report, need, f"cron: {load}, {NEW_YORK}"))
+    assert ["from an earlier day" in line for line in found] == [True] * warns
 
 
-def test_a_queue_that_nothing_uses_is_noted(tocsin: Tocsin, client: FakeClient) -> None:
-    client.jobs.clear()
-    for command in ("get", "pause"):
-        result = tocsin("queue", command, "biling")
-        assert result.exit_code == 0
-        assert "no jobs or workers in queue biling" in result.stderr
-
-
-def test_a_limit_without_effect_is_noted(tocsin: Tocsin, client: FakeClient) -> None:
-    create = ("job", "create", "hello", "--every", "5s", "--command", "true")
-    lone = tocsin(*create, "--max-concurrent", "3")
-    assert "--max-concurrent 3 has no effect without --overlap allow" in lone.stderr
-    allowed = tocsin(*create, "--max-concurrent", "3", "--overlap", "allow", "--update")
-    assert "no effect" not in allowed.stderr
-
-
-def test_what_no_worker_takes_is_said_with_the_worker_to_start(
-    tocsin: Tocsin, client: FakeClient
-) -> None:
-    client.workers = []
-    create = ("job", "create", "hello", "--every", "5s", "--queue", "default")
-    alone = tocsin(*create, "--command", "true")
-    assert alone.exit_code == 0
-    assert "no worker offers handler shell on queue default yet" in alone.stderr
-    assert alone.stderr.endswith("start one: tocsin worker shell\n")
-    elsewhere = tocsin(*create[:-1], "slow", "--url", "https://example.com", "--update")
-    assert elsewhere.stderr.endswith("start one: tocsin worker http --queue slow\n")
-    own = tocsin(*create, "--handler", "reprot", "--update")
-    assert own.stderr.endswith("no worker offers handler reprot on queue default yet\n")
-    assert "no worker" not in tocsin(*create, "--command", "true", "--dry-run").stderr
-    hook = ("--webhook", "https://example.com", "--secret", "ops")
-    told = tocsin("notification", "create", "ops", *hook)
-    assert told.stderr.endswith("start one: tocsin worker notify --secret default/ops=FILE\n")
-    called = tocsin("notification", "create", "ops", "--update", "--", "true")
-    assert called.stderr.endswith("start one: tocsin worker notify --allow-commands\n")
-    client.workers = [make_worker()]
-    assert tocsin(*create, "--command", "true", "--update").stderr == (
-        "default/hello runs at noon\n"
-        "  - handler: reprot\n"
-        "  + command: true\n"
-        "--update resets omitted options; tocsin job update keeps them\n"
+async def test_after_with_several_jobs_is_explained_when_it_is_set(team):
+    text = (
+        "[{job: a, handler: work}, {job: b, handler: work}, {job: c, handler: work, after: [a, b]}]"
     )
+    for flag in ("--dry-run", ""):
+        (line,) = warnings(team.tocsin(f"job apply -f - {flag}", text))
+        assert "default/c" in line
+        assert "does not wait for all" in line
+        assert "needs" in line
+    assert not warnings(team.tocsin("job apply -f -", text))
+    for key, code in ("depends_on", 2), ("needs", 1):
+        result = team.tocsin("job apply -f -", f"{{job: d, handler: work, {key}: [a, b]}}", code)
+        assert "does not wait for all" in result.stderr
 
 
-def test_a_handler_of_ones_own_may_be_called_notify(tocsin: Tocsin, client: FakeClient) -> None:
-    create = ("job", "create", "hello", "--handler", "notify", "--payload", '{"user": 1}')
-    assert tocsin(*create).exit_code == 0
-    refused = tocsin(*create, "--update", "--notify-on", "dead_letter")
-    assert refused.exit_code == 2
-    assert "for handler notify" in refused.stderr
+@pytest.mark.parametrize("overlap", ["skip", "cancel_running"])
+async def test_overlap_has_no_effect_on_runs_that_after_starts(team, overlap):
+    (line,) = applied(
+        team, "job: a, handler: work", f"job: b, handler: work, after: a, overlap: {overlap}"
+    )
+    assert f"default/b: overlap {overlap} applies only to scheduled runs" in line
+    await team.client.pause_job("b", hold=True)
+    for _ in range(5):
+        await team.client.trigger("a")
+    await team.cluster.advance(5)
+    await team.client.resume_job("b")
+    await team.cluster.advance(5)
+    assert team.started.count("b") == 5
+
+
+@pytest.mark.parametrize(
+    ("keys", "fix"),
+    [
+        ("params: {python: 3.10}", "'3.10'"),
+        ("params: {commit: {default: 4071e23}}", "'4071e23'"),
+        ("params: {python: {choices: [3.9, 3.10, 3.11]}}", "'3.10'"),
+        ("args: {python: [3.10]}", "'3.10'"),
+        ("params: {really_delete: False}", "false"),
+        ("params: {really_delete: no}", "false"),
+        ("args: {a: TRUE}", "true"),
+        ("args: {a: None}", "null"),
+        ("params: {python: '3.10', a: 'False', b: false, c: 1.5, d: 10, e: 1.0, f: 007}", None),
+        ("params: {a: {type: number, default: 1.50}, b: {type: boolean, default: False}}", None),
+        ("params: {a: {default: 1, minimum: 0.50, description: No}}", None),
+        ("args: {a: 1.0e+16, b: 'no'}", None),
+    ],
+)
+async def test_a_value_that_does_not_arrive_as_it_is_written(team, keys, fix):
+    found = applied(team, f"job: a, handler: work, {keys}")
+    assert [f"write {fix}" in line for line in found] == [True] * bool(fix)
+    assert not warnings(team.tocsin("job apply -f -", team.tocsin("job export a").stdout))
+
+
+async def test_a_parameter_option_that_looks_like_a_boolean(team):
+    for command in ("create a --handler work", "update a"):
+        (line,) = warnings(team.tocsin(f"job {command} --param really=False"))
+        assert "really=false" in line
+
+
+async def test_merged_times_are_shown(team):
+    team.tocsin("job create a --cron @hourly --handler work")
+    team.tocsin("job create b --cron '0 12 * * *' --handler work --needs a")
+    team.tocsin("job pause a")
+    await team.cluster.advance(5 * 3600 + 30)
+    assert "starting now: 1 run covering 5 times" in team.tocsin("job resume a").stderr
+    await team.cluster.advance(3600)
+    assert "succeeded (6 of 6 done; 1 run covering 5 times)" in team.tocsin("job graph b").stdout
+
+
+async def test_a_resume_counts_separate_runs(team):
+    team.tocsin("job create a --cron @hourly --handler work --misfire all --overlap queue_all")
+    team.tocsin("job pause a")
+    await team.cluster.advance(5 * 3600 + 30)
+    assert "starting now: 5 occurrences from the pause" in team.tocsin("job resume a").stderr
+    await team.cluster.advance(5)
+    assert team.started == ["a"] * 5

@@ -6,6 +6,7 @@ from datetime import datetime
 
 import click
 
+from tocsin._display import covering
 from tocsin._specs.relative_times import RelativeTime, parse_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
@@ -76,7 +77,10 @@ def _print(found: JobGraph) -> None:
 
 def _state(node: GraphNode) -> str:
     word = _WORDS.get(node.state, node.state).replace("_", " ")
-    return f"{word} ({node.succeeded_count} of {node.count} done)" if node.count > 1 else word
+    notes = [f"{node.succeeded_count} of {node.count} done"] if node.count > 1 else []
+    if node.merged_run_count:
+        notes.append(covering(node.merged_run_count, node.merged_time_count))
+    return f"{word} ({'; '.join(notes)})" if notes else word
 
 
 def _times(node: GraphNode) -> str:

@@ -7,6 +7,7 @@ from datetime import datetime
 
 import click
 
+from tocsin._display import covering
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -132,7 +133,9 @@ def _after_resume(before: Job, *, skip: bool) -> Iterator[str]:
     parts = []
     if before.held_run_count:
         parts.append(_counted(before.held_run_count, "held run"))
-    if before.catchup_count:
+    if 0 < before.catchup_run_count < before.catchup_count and not skip:
+        parts.append(f"{covering(before.catchup_run_count, before.catchup_count)} from the pause")
+    elif before.catchup_count:
         parts.append(f"{_counted(before.catchup_count, 'occurrence')} from the pause")
     if parts:
         yield f"{'skipped' if skip else 'starting now'}: {' and '.join(parts)}"

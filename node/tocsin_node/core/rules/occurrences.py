@@ -192,7 +192,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record_behind(state, job, decision, Outcome.COALESCED, run=covering)
         _record(state, job, occurrence_ms, Outcome.COALESCED, run=covering)
         run = state.runs[covering]
-        count = run.covers_count + _covered_count(decision)
+        count = run.covers_count + covered_count(decision)
         origin = replace(run.origin, covers_to_ms=occurrence_ms, covers_count=count)
         put_run(state, changed(replace(run, origin=origin), revision=state.index))
     else:
@@ -215,7 +215,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
             enter_pending(state, own, run)
             if spec.finish_within_ms:
                 overdue.watch(state, run)
-    return _covered_count(decision) if prepared.behind else 1
+    return covered_count(decision) if prepared.behind else 1
 
 
 def _starts_too_late(state: State, job: Job, decision: Decision, now_ms: int) -> bool:
@@ -315,7 +315,7 @@ def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Ori
             create_index=state.index,
             covers_from_ms=occurrence_ms if alone else _covers_from_ms(decision, occurrence_ms),
             covers_to_ms=occurrence_ms,
-            covers_count=1 if alone else _covered_count(decision),
+            covers_count=1 if alone else covered_count(decision),
         )
         known = state.beginnings[decision] = origin, first_stage(origin)
     return known
@@ -367,7 +367,7 @@ def _covers_from_ms(decision: Decision, occurrence_ms: int) -> int:
     return next(covered, occurrence_ms)
 
 
-def _covered_count(decision: Decision) -> int:
+def covered_count(decision: Decision) -> int:
     """How many nominal times the decision's run covers, including its own."""
     if not decision.stretches:
         return decision.behind_count + 1

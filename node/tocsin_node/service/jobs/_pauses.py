@@ -7,8 +7,9 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
-from tocsin_node.core.model import CHILD_MARK, Job, Run
+from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, Run
 from tocsin_node.core.rules import holds, splitting
+from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -17,6 +18,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 COUNTED_MAX = 2_000  # most runs counted among those that a pause holds back
 CANCELLED_AT_ONCE = 100
+_WAITING_MAX = {Overlap.QUEUE_ONE: 1, Overlap.QUEUE_ALL: QUEUE_ALL_MAX}  # the last covers the rest
 SKIPPED = "skipped when its job was resumed"
 
 
@@ -26,21 +28,24 @@ def held_count(state: State, job: str, now_ms: int) -> int:
     return sum(not _is_for_later(run, now_ms) for run in held)
 
 
-def catchup_count(state: State, job: Job, now_ms: int) -> int:
-    """How many occurrences of a paused job a resume would make due now."""
+def catchup_counts(state: State, job: Job, now_ms: int) -> tuple[int, int]:
+    """How many occurrences of a paused job a resume would make due now, and in how many runs."""
     if not job.paused or job.name in state.alerts.unplannable:
-        return 0
+        return 0, 0
     graced = halts.with_grace(state, job, now_ms)
     decisions, _ = planner.resume(graced, now_ms, state.calendars_of(job.template))
     deadline_ms = job.template.start_deadline_ms
-    return sum(
-        each.occurrence_ms is not None
+    covered = [
+        covered_count(each) if each.behind_outcome is Outcome.COALESCED else 1
+        for each in decisions
+        if each.occurrence_ms is not None
         and (
             deadline_ms is None
             or now_ms <= halts.after(state, job.name, each.due_time_ms, deadline_ms)
         )
-        for each in decisions
-    )
+    ]
+    overlap = Overlap.QUEUE_ALL if job.template.is_each_host else job.template.overlap
+    return sum(covered), min(len(covered), _WAITING_MAX.get(overlap, len(covered)))
 
 
 async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:

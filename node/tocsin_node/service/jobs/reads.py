@@ -100,7 +100,9 @@ class JobReads(ServiceBase):
         if job.paused:
             state, now_ms = self._replica.state, self._replica.clock.now_ms()
             proto.held_run_count = _pauses.held_count(state, name, now_ms)
-            proto.catchup_count = _pauses.catchup_count(state, job, now_ms)
+            proto.catchup_count, proto.catchup_run_count = _pauses.catchup_counts(
+                state, job, now_ms
+            )
         state = self._replica.state
         dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))

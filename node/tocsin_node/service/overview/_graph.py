@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import FINAL_STATES, Job, Run
+from tocsin_node.core.model import FINAL_STATES, Job, Run, utc_name
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.graph import Graph, Member, Span
@@ -55,6 +55,12 @@ def _summarise(
     is_unsure = node.truncated and worst.state in ("succeeded", "excluded")
     node.state = "unknown" if is_unsure else worst.state
     node.count, node.succeeded_count = len(results), counts["succeeded"]
+    merged = {
+        each.covered_by or f"{node.job}/{utc_name(each.time_ms)}": each.covers
+        for each in results
+        if each.covers > 1
+    }
+    node.merged_run_count, node.merged_time_count = len(merged), sum(merged.values())
     put_time(node.from_time, results[0].time_ms)
     put_time(node.to_time, results[-1].time_ms)
     if worst.run is None or (run := state.runs.get(worst.run.name)) is None:
@@ -114,7 +120,9 @@ def _inherited(state: State, job: Job, span: Span, results: list[TimeState]) -> 
             runs[period.nominal_time_ms] = max(other, run, key=_recency)
         if count % (8 * TIMES_PER_STEP) == 0:
             yield
-    results.extend(TimeState(ms, word(run), run) for ms, run in sorted(runs.items()))
+    for time_ms, run in sorted(runs.items()):
+        covers = run.origin.inherited.count if run.origin.inherited else 0
+        results.append(TimeState(time_ms, word(run), run, covers=covers if covers > 1 else 0))
 
 
 def _recency(run: Run) -> tuple[bool, int]:
