@@ -26,7 +26,7 @@ def test_terms(title, parse, allowed):
     faults = Violations()
     parse(" ".join(terms), faults)
     faults.refuse_if_any()
-    keys = set(re.findall(r"\b[a-z_]+\b", allowed.replace("{key}", "")))
+    keys = set(re.findall(r"\b[a-z_]+\b", re.sub("{.+?}", "", allowed)))
     keys -= {"a", "and", "any", "as", "false", "or", "such", "time", "true", "with"}
     assert {re.match(r"\w+", term)[0] for term in terms} == keys
 

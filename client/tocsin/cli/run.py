@@ -32,6 +32,7 @@ from tocsin.cli._options import (
     cluster_options,
     filter_option,
     global_options,
+    labels_callback,
     partial_option,
     pass_settings,
     stale_option,
@@ -91,6 +92,14 @@ run.add_command(reschedule)
     metavar="RUN",
     help="List the parts or hosts of this run, or of a job's newest run.",
 )
+@click.option(
+    "--param",
+    "params",
+    multiple=True,
+    callback=labels_callback,
+    metavar="NAME=VALUE",
+    help="Only runs with this value of a parameter. Needs the operator role.  [repeatable]",
+)
 @filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
 @stale_option
 @click.option(
@@ -112,6 +121,7 @@ def list_(
     cause: str | None,
     queue: str | None,
     parent_run: str | None,
+    params: dict[str, str],
     filter_: str,
     stale: bool,
     limit: int,
@@ -126,6 +136,9 @@ def list_(
       tocsin run list billing/ --filter 'handler=report ended>=2026-11-29T07:00:00Z'
     """
     terms = {"state": state and state.upper(), "cause": cause and cause.upper(), "queue": queue}
+    if any('"' in value for value in params.values()):
+        raise click.UsageError("--param: a value with a double quote cannot be searched for")
+    terms |= {f"param.{name}": f'"{value}"' for name, value in params.items()}
     wanted = " ".join(
         [*(f"{key}={value}" for key, value in terms.items() if value), filter_]
     ).strip()
@@ -174,7 +187,13 @@ def list_(
         to_json=as_json,
         name=lambda run: run.name,
         empty="no runs",
-        spare=("COVERS", "LATE", "ATTEMPTS", "TOOK", "DUE"),
+        spare=(
+            *(() if any(run.covers_count > 1 for run in runs) else ("COVERS",)),
+            "LATE",
+            "ATTEMPTS",
+            "TOOK",
+            "DUE",
+        ),
     )
 
 

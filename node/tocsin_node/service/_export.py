@@ -53,7 +53,7 @@ async def export_page(
         fits = scanned <= SCANNED_MAX
         held = parent.holds(run.job)
         if fits and held and wanted.matches(run, state.spec_of(run)):
-            proto = _convert.run(state, run)
+            proto = exported(state, run)
             if fits := page.takes(proto.ByteSize()):
                 response.runs.append(proto)
         if not fits:
@@ -67,6 +67,12 @@ async def export_page(
     known = watermark if response.gap else start.watermark
     response.cursor = encode_token((position[0], f"{known} {position[1]}"), *parameters)
     return response
+
+
+def exported(state: State, run: Run) -> run_pb2.Run:
+    proto = _convert.run(state, run)
+    proto.payload = state.payload_of(run)
+    return proto
 
 
 def decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | None:

@@ -9,12 +9,14 @@ term is rejected with a list of the allowed ones.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from typing import TypeVar
 
+from tocsin.params import ParamType, typed
 from tocsin_node.admission import (
     CONCURRENCY_KEY,
     FILTER_CHARS_MAX,
@@ -26,6 +28,7 @@ from tocsin_node.admission import (
     shown,
 )
 from tocsin_node.admission.fields import CHILD_NAME
+from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -41,6 +44,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import last_finished
 
 LABEL = "label."
+PARAM = "param."
 # The filter that matches everything. Some calls require it, as they treat an empty filter as a
 # mistake.
 ALL = "*"
@@ -73,8 +77,8 @@ JobTest = Callable[[Job, State], bool]
 QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
-    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, text=, delivery=true or "
-    "false, parent=, part=, host=, child=true, false or any, "
+    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, text=, "
+    "delivery=true or false, parent=, part=, host=, child=true, false or any, "
     "and created, due, nominal or ended with <, <=, > or >= and a time such as "
     "2026-11-29T07:00:00Z"
 )
@@ -91,6 +95,7 @@ class RunFilter:
     tests: tuple[RunTest, ...] = ()
     with_children: bool = False  # child runs match only if the filter has a term about children
     parent: str = ""  # if set, only this run's children match
+    reads_params: bool = False
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
         if run.origin.child is not None and not self.with_children:
@@ -117,10 +122,22 @@ class _Term:
         return f"{self.key}{self.label}{self.operator}{self.value}"
 
 
-def run_filter(text: str, faults: Violations, *, is_export: bool = False) -> RunFilter:
-    """Parses a filter of runs; see `RUN_TERMS`."""
+def run_filter(
+    text: str,
+    faults: Violations,
+    *,
+    is_export: bool = False,
+    operates: Callable[[str], bool] = lambda job: False,
+) -> RunFilter:
+    """Parses a filter of runs; see `RUN_TERMS`.
+
+    Args:
+        operates: whether the caller may see the parameters of a job's runs. No other run matches a
+            term about them, so a filter cannot be used to guess a value.
+    """
     tests, words, with_children, parent = [], set(), False, ""
-    for term in _terms(text, faults, RUN_TERMS):
+    terms = _terms(text, faults, RUN_TERMS)
+    for term in terms:
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
             with_children = True
         if is_export and term.key == "state" and term.value in _UNFINISHED:
@@ -129,11 +146,13 @@ def run_filter(text: str, faults: Violations, *, is_export: bool = False) -> Run
             parent = run_name(term.value, "filter", Violations())
         if term.key == "text" and term.operator == "=" and term.value:
             words.add(term.value.casefold())
+        elif term.key == PARAM:
+            tests.append(_param_test(term, operates))
         elif (test := _run_test(term, faults)) is not None:
             tests.append(test)
     if words:
         tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
-    return RunFilter(tuple(tests), with_children, parent)
+    return RunFilter(tuple(tests), with_children, parent, any(each.key == PARAM for each in terms))
 
 
 def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
@@ -199,6 +218,22 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.handler == value
     _unknown(str(term), RUN_TERMS, faults)
     return None
+
+
+def _param_test(term: _Term, operates: Callable[[str], bool]) -> RunTest:
+    """Compares by the parameter's type, so that 1.50 matches the number 1.5."""
+    wanted: dict[str, object] = {}
+    for kind in ParamType:
+        with contextlib.suppress(ValueError):
+            wanted[kind] = typed(kind, term.value)
+
+    def test(run: Run, spec: JobSpec) -> bool:
+        kind = next((each.type for each in spec.params if each.name == term.label), "")
+        return (
+            kind in wanted and operates(run.job) and values_of(run).get(term.label) == wanted[kind]
+        )
+
+    return test
 
 
 def _child_test(term: _Term, faults: Violations) -> RunTest | None:
@@ -298,10 +333,11 @@ def _terms(text: str, faults: Violations, allowed: str) -> list[_Term]:
 
 
 def _term(word: str) -> _Term | None:
-    if word.startswith(LABEL):
-        # A label key may contain `<` and `>`, so split only at `=`.
-        key, equals, value = word.removeprefix(LABEL).partition("=")
-        return _Term(LABEL, "=", _unquoted(value), key) if key and equals else None
+    for prefix in (LABEL, PARAM):
+        if word.startswith(prefix):
+            # A label key may contain `<` and `>`, so split only at `=`.
+            key, equals, value = word.removeprefix(prefix).partition("=")
+            return _Term(prefix, "=", _unquoted(value), key) if key and equals else None
     match = _TERM.fullmatch(word)
     return None if match is None else _Term(match[1], match[2], _unquoted(match[3]))
 

@@ -48,7 +48,7 @@ from tocsin_node.service._pages import (
 )
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service._sweeps import SLICE_RUNS, SweepRequest, Sweeps
-from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
+from tocsin_node.service.access.caller import ALL, ANONYMOUS, Caller, Role
 from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
@@ -132,7 +132,7 @@ class RunService:
     ) -> run_pb2.ListRunsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-        wanted = run_filter(request.filter, faults)
+        wanted = _filter(request.filter, parent, context, faults)
         size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parent = context.caller.narrow(parent)
@@ -179,7 +179,7 @@ class RunService:
         """Checks the request, and waits until the state is current."""
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-        wanted = run_filter(request.filter, faults, is_export=True)
+        wanted = _filter(request.filter, parent, context, faults, is_export=True)
         page = Page(admission.page_size(request.page_size, faults))
         faults.refuse_if_any()
         await self._fresh(False, context)
@@ -458,7 +458,7 @@ class RunService:
             return
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-        wanted = run_filter(request.filter, faults)
+        wanted = _filter(request.filter, parent, context, faults)
         if request.from_revision < 0:
             faults.expected("from_revision", request.from_revision, "0, or a revision")
         faults.refuse_if_any()
@@ -621,6 +621,22 @@ async def _is_set_within(event: asyncio.Event, timeout: float) -> bool:
     return True
 
 
+def _filter(
+    text: str, parent: Parent, context: CallContext, faults: Violations, *, is_export: bool = False
+) -> RunFilter:
+    """Parses the filter of a read. Refuses a term about parameters that no run could match."""
+
+    def operates(job: str) -> bool:
+        return context.caller.operates(job)  # The caller's roles can change during a watch.
+
+    wanted = run_filter(text, faults, is_export=is_export, operates=operates)
+    if wanted.reads_params and not faults.found:
+        caller, purpose = context.caller, "to filter by a parameter"
+        if parent.namespace or not caller.scopes[Role.OPERATOR]:
+            caller.require(Role.OPERATOR, parent.namespace or ALL, purpose)
+    return wanted
+
+
 def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> bool:
     return parent.holds(run.job) and wanted.matches(run, state.spec_of(run))
 
@@ -703,9 +719,8 @@ def _sweep_request(
     request: _ChangeRequest, caller: Caller, faults: Violations, *, retry: bool, reason: str = ""
 ) -> SweepRequest:
     parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-    return SweepRequest(
-        retry, caller.narrow(parent, Role.OPERATOR), run_filter(request.filter, faults), reason
-    )
+    wanted = run_filter(request.filter, faults, operates=caller.operates)
+    return SweepRequest(retry, caller.narrow(parent, Role.OPERATOR), wanted, reason)
 
 
 def _counted(results: list[run_pb2.ItemResult]) -> dict[str, Any]:

@@ -20,3 +20,18 @@ async def test_roles(teams):
     hidden = (await viewer.call("GetRun", name=run.name, with_payload=True)).run
     assert (dict(hidden.params), hidden.payload) == ({}, b"")
     assert "acme" not in str(await viewer.call("ListRuns", parent="red"))
+
+
+async def test_a_filter_does_not_reveal_a_value_to_a_viewer(teams):
+    for team in ("red", "blue"):
+        job = Job(name=f"{team}/j", handler="h", queue=team, params=[Param("who")])
+        await teams.admin.create_job(job)
+        run = await teams.admin.trigger(job.name, params={"who": "acme"})
+        await teams.admin.cancel_runs([run.name])
+    user = await teams.user("viewer:red", "operator:blue")
+    for method in ("ListRuns", "ExportRuns"):
+        found = await user.call(method, filter="param.who=acme")
+        assert [run.name.partition("/")[0] for run in found.runs] == ["blue"]
+        for value in ("acme", "other"):
+            denied = await user.error(method, parent="red/j", filter=f"param.who={value}")
+            assert denied.reason == "PERMISSION_DENIED"

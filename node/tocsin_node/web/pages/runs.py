@@ -16,7 +16,7 @@ PAGE_SIZE = 50
 CHILDREN_SHOWN = 20
 
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*")+')
-_TERM = re.compile(r"[a-z_]+[=<>]|label\.\S+=|AND$|\*$")
+_TERM = re.compile(r"[a-z_]+[=<>]|(?:label|param)\.\S+=|AND$|\*$")
 
 
 async def search(view: View) -> Response:
