@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
     ZoneRules,
     changed,
 )
+from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run
@@ -159,6 +160,8 @@ BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
+BeginRepair, of no time            | = | = | = | = | = | = | = | =
+RepairTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 EnableAuth                         | = | = | = | = | = | = | = | =
 ApplyAccess                        | = | = | = | = | = | = | = | =
 RevokeToken                        | = | = | = | = | = | = | = | =
@@ -567,6 +570,10 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
     "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
+    "BeginRepair, of no time": lambda m: c.BeginRepair(
+        m.request(), T0, T0, m.state.index, (RerunJob(NAME, m.state.jobs[NAME].uid, b""),)
+    ),
+    "RepairTimes, of a change that is over": lambda m: c.RepairTimes(1, NAME, 0, 1),
     "EnableAuth": lambda m: c.EnableAuth(),
     "ApplyAccess": lambda m: c.ApplyAccess(m.request(), namespaces=(NamespacePolicy("default"),)),
     "RevokeToken": lambda m: c.RevokeToken(m.request(), m.one(MAKE["OpenSession"](m)).value.id),

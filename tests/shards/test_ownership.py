@@ -9,6 +9,7 @@ from tests.support.shard_machines import Machines, new_machine
 from tocsin_node.core import batch, machine, snapshot
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, CalendarSpec, FanOut, JobSpec, Overlap, ScopeKind
+from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules.sharding import placement, touches
 from tocsin_node.core.sharding import Phase, Placement, ShardState
@@ -83,6 +84,8 @@ def commands_about_a(change):
         c.EndBackfill(KEY, change, True),
         c.CancelBackfills(KEY, JOB, ()),
         c.BeginBackfill(KEY, JOB, 1, 0, 1, 1, 1),
+        c.BeginRepair(KEY, 0, 1, 1, (RerunJob(OTHER, 1, b""), RerunJob(JOB, 1, b""))),
+        c.RepairTimes(change, JOB, 0, 1),
     ]
 
 

@@ -20,6 +20,7 @@ from tocsin.client._graph import GraphCalls
 from tocsin.client._jobs import JobCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
+from tocsin.client._repairs import RepairCalls
 from tocsin.client._runs import RunCalls
 from tocsin.client._shards import ShardCalls
 from tocsin.client._stalls import StallCalls
@@ -34,6 +35,7 @@ Endpoints = str | Path | Sequence[str] | None
 
 class AsyncClient(
     JobCalls,
+    RepairCalls,
     RunCalls,
     LogCalls,
     CalendarCalls,

@@ -188,6 +188,7 @@ class Client:
     list_occurrences = _blocking(AsyncClient.list_occurrences)
     audit_jobs = _blocking(AsyncClient.audit_jobs)
     explain = _blocking(AsyncClient.explain)
+    repair = _blocking(AsyncClient.repair)
     backfill = _blocking(AsyncClient.backfill)
     get_backfill = _blocking(AsyncClient.get_backfill)
     cancel_backfill = _blocking(AsyncClient.cancel_backfill)

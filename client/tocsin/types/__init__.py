@@ -42,6 +42,7 @@ from tocsin.types._runs import (
     RunChanges,
     ExportPage,
 )
+from tocsin.types._repairs import JobRepair, Repair, RepairProblem
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
 from tocsin.types._queues import RateLimit, Queue
 from tocsin.types._occurrences import (
@@ -84,6 +85,7 @@ __all__ = [
     "Job",
     "JobAlert",
     "JobAudit",
+    "JobRepair",
     "JobResult",
     "JobTimes",
     "Member",
@@ -101,6 +103,8 @@ __all__ = [
     "Queue",
     "QueueKind",
     "RateLimit",
+    "Repair",
+    "RepairProblem",
     "Restored",
     "RetryPolicy",
     "Run",

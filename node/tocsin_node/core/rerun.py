@@ -1,4 +1,4 @@
-"""The plan and the results of a backfill that also reruns downstream jobs.
+"""The plan and the results of a repair, or of a backfill that also reruns downstream jobs.
 
 Its runs wait for each other. They cannot rely on the ledger, which does not record `--again` and
 begins when a job is created, or on run records, which are evicted.
@@ -9,10 +9,11 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Sequence
-from typing import Self
+from typing import Annotated, Self
 
 from msgspec.structs import replace
 
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, RunState
 
 # Positions in this tuple are stored in `RerunJob.packed`, so do not reorder it.
@@ -26,7 +27,7 @@ class RerunJob(Record, frozen=True):
     Attributes:
         packed: per time, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
             The state is PENDING until the time's run has ended.
-        created: how many of them have a run. The first job follows the backfill's cursor instead.
+        created: how many of them have a run. A backfill's first job follows its cursor instead.
     """
 
     job: str
@@ -59,6 +60,12 @@ class RerunJob(Record, frozen=True):
         values = struct.unpack_from(f">{max(end - start, 0)}q", self.packed, start * _WIDTH)
         return {value >> 2: _STATES[value & 3] for value in values}
 
+    def queued(self, after_ms: int, until_ms: int) -> list[int]:
+        """The times in (after, until] that are still to get a run."""
+        after_ms = max(after_ms, self.time_at(self.created - 1)) if self.created else after_ms
+        found = self.between(after_ms, until_ms)
+        return [time_ms for time_ms, state in found.items() if state is RunState.PENDING]
+
     def with_state(self, time_ms: int, state: RunState) -> Self:
         at = self.place_after(time_ms - 1)
         if at == self.count or self.time_at(at) != time_ms:
@@ -73,10 +80,16 @@ class RerunJob(Record, frozen=True):
 
 class Rerun(Record, frozen=True):
     id: int  # the id of the backfill
-    request: str  # the backfill's request id, which is the suffix of each downstream run's name
+    request: str  # the suffix of its new runs' names; for a backfill, the request id
     time_ms: int
     # The backfilled job comes first. Every other job is listed after the jobs that it needs.
     jobs: tuple[RerunJob, ...]
+    is_repair: Annotated[bool, Since(7)] = False  # see rules/repairs.py
+
+    @property
+    def listed(self) -> tuple[RerunJob, ...]:
+        """The jobs whose runs are created from this record, and not from a backfill's cursor."""
+        return self.jobs if self.is_repair else self.jobs[1:]
 
     def of_job(self, name: str) -> RerunJob | None:
         return next((each for each in self.jobs if each.job == name), None)

@@ -1,4 +1,4 @@
-"""The leader loop that creates the runs of backfills as their earlier runs finish.
+"""The leader loop that creates the runs of backfills and repairs as their earlier runs finish.
 
 Progress is in the replicated state, so a new leader continues it. A backfill at its concurrency
 limit waits for one of its runs to finish, and blocks nothing else.
@@ -13,10 +13,10 @@ from tocsin_node.core.command import Command, EndBackfill, RequestKey, RerunTime
 from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules import repairs, reruns
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
-from tocsin_node.planning.backfill import piece
+from tocsin_node.planning.backfill import piece, repair_step
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -79,6 +79,11 @@ class Backfills(LeaderLoop):
         if job is None or job.uid > change.id:
             return EndBackfill(_OWN, change.id, cancelled=True)
         remaining = reruns.remaining(state, change.id)
+        if change.id in state.reruns and state.reruns[change.id].is_repair:
+            for part in remaining:
+                if (room := repairs.room(state, part)) > 0:
+                    return repair_step(state, change.id, part, room)
+            return None if remaining else EndBackfill(_OWN, change.id, cancelled=False)
         for part in remaining:
             wanted = order.at_once - sum(1 for _ in reruns.unfinished(state, change.id, part.job))
             if (room := reruns.room(state, part.job, part.time_at(part.created), wanted)) > 0:

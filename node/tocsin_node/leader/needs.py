@@ -14,7 +14,10 @@ from itertools import filterfalse
 
 from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns
 from tocsin_node.core.model import Run, RunState
+from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.rules import needs as rules
+from tocsin_node.core.rules import reruns
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.needs import Judge, Question
 from tocsin_node.replica import Changes, Replica
@@ -46,9 +49,11 @@ class Needs(LeaderLoop):
         # For each run with unmet needs: when it times out, and what it still waits for.
         self._parked: dict[str, tuple[int, list[Question]]] = {}
         self._timeouts: list[tuple[int, str]] = []  # heap of (time, run); some may be outdated
+        self._repairs: list[Rerun] = []  # those that were active at the last change
 
     def _on_start(self) -> None:
         self._inherited = iter(list(self._replica.state.waiting))
+        self._repairs = reruns.active_repairs(self._replica.state)
 
     async def _clean_up(self) -> None:
         self._reset()
@@ -59,6 +64,8 @@ class Needs(LeaderLoop):
         for run in changes.waiting:
             if run.template.needs and (run.awaits_needs or run.name in self._parked):
                 self._to_check[run.name] = None
+        if self._repairs or changes.state.wide_active:
+            self._follow_repairs(changes.state)
         if groups := self._groups:
             self._changed.update((name, None) for name in changes.jobs if name in groups)
             for name in changes.over:
@@ -71,6 +78,13 @@ class Needs(LeaderLoop):
                     self._to_check[run.name] = None
         if self._to_check or self._changed:
             self._wake.set()
+
+    def _follow_repairs(self, state: State) -> None:
+        """A repair that is cancelled stops holding up the runs that need its remaining times."""
+        for repair in self._repairs:
+            if repair.id not in state.wide_active:
+                self._changed.update((part.job, None) for part in repair.jobs)
+        self._repairs = reruns.active_repairs(state)
 
     async def _pass(self) -> None:
         clock = self._replica.clock

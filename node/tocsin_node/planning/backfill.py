@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from tocsin_node.core.command import AdvanceWide, BackfillRuns
+from tocsin_node.core.command import AdvanceWide, BackfillRuns, RepairTimes
 from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range, RunState
+from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
+from tocsin_node.core.rules import repairs
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import planner
+from tocsin_node.planning import planner, windows
 from tocsin_node.planning.audit import JobHistory, copy_history, times_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import exclusion_of
@@ -88,6 +90,29 @@ def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | Adva
         return None
     command = BackfillRuns(change.id, state.jobs[order.job].uid, tuple(times))
     return command if within is None else _divided(state, order.job, command, within)
+
+
+def repair_step(state: State, change: int, part: RerunJob, room: int) -> RepairTimes:
+    """The command for a job's next times in a repair. Skipped ones must share a ledger range."""
+    ledger, count, times = state.ledger[part.job], 0, list[int]()
+    within: Range | None = None
+    for time_ms, is_wanted in repairs.to_start(state, part, room).items():
+        is_skipped = is_wanted and repairs.is_skipped(state, part.job, time_ms)
+        kept = ledger.range_at(time_ms) if is_skipped else None
+        if count and (
+            kept != within or (kept and not _is_next(state, part.job, kept, times[-1], time_ms))
+        ):
+            break
+        within, count = kept, count + 1
+        times.append(time_ms)
+    skipped = None
+    if within is not None:
+        skipped = _divided(state, part.job, BackfillRuns(change, part.uid, tuple(times)), within)
+    return RepairTimes(change, part.job, part.created, count, skipped)
+
+
+def _is_next(state: State, name: str, kept: Range, before_ms: int, time_ms: int) -> bool:
+    return windows.range_timetable(state, state.jobs[name], kept).next_after(before_ms) == time_ms
 
 
 def _divided(state: State, name: str, command: BackfillRuns, kept: Range) -> BackfillRuns:

@@ -118,7 +118,7 @@ class Graph:
                 continue
             for need in member.job.template.needs:
                 if (up := self.members.get(need.job)) is not None:
-                    _widen(up, self._needed(member.job, need, up.job, span))
+                    _widen(up, needed(self.state, member.job, need, up.job, span))
                     yield
             for after in member.job.template.after:
                 if (up := self.members.get(after.job)) is not None:
@@ -135,7 +135,7 @@ class Graph:
                 continue
             for need in member.job.template.needs:
                 if (up := reached.get(need.job)) is not None and up.span is not None:
-                    _widen(member, self._needing(member.job, need, up.job, up.span))
+                    _widen(member, needing(self.state, member.job, need, up.job, up.span))
                     yield
             member.follows = member.span is None
             for after in member.job.template.after if member.follows else ():
@@ -143,35 +143,37 @@ class Graph:
                     _widen(member, up.span)
             reached[name] = member
 
-    def _needed(self, job: Job, need: Need, upstream: Job, span: Span) -> Span | None:
-        """The upstream times that these times of a job need."""
-        state, spec = self.state, job.template
-        before_ms = newest_ms(state, job, span.first_ms - 1)
-        after_ms, until_ms = windows.window(spec, need, before_ms, span.first_ms)
-        last_ms = newest_ms(state, upstream, windows.shifted_ms(spec, need, span.last_ms))
-        if last_ms is None:
-            return None
-        first_ms = following_ms(state, upstream, after_ms) or last_ms
-        return Span(min(first_ms, newest_ms(state, upstream, until_ms) or first_ms), last_ms)
 
-    def _needing(self, job: Job, need: Need, upstream: Job, span: Span) -> Span | None:
-        """The times of a job whose windows hold these upstream times, or that fall back on them."""
-        state, spec = self.state, job.template
+def needed(state: State, job: Job, need: Need, upstream: Job, span: Span) -> Span | None:
+    """The upstream times that these times of a job need."""
+    spec = job.template
+    before_ms = newest_ms(state, job, span.first_ms - 1)
+    after_ms, until_ms = windows.window(spec, need, before_ms, span.first_ms)
+    last_ms = newest_ms(state, upstream, windows.shifted_ms(spec, need, span.last_ms))
+    if last_ms is None:
+        return None
+    first_ms = following_ms(state, upstream, after_ms) or last_ms
+    return Span(min(first_ms, newest_ms(state, upstream, until_ms) or first_ms), last_ms)
 
-        def before(time_ms: int) -> int:
-            return windows.reaching_ms(spec, need, time_ms) - 1
 
-        if (first_ms := following_ms(state, job, before(span.first_ms))) is None:
-            return None
-        last_ms = following_ms(state, job, before(span.last_ms)) or first_ms
-        if need.same_day:  # every time of a day has the whole day in its window
-            day_end_ms = windows.shifted_ms(
-                spec, replace(need, offset_ms=-need.offset_ms), span.last_ms
-            )
-            last_ms = max(last_ms, newest_ms(state, job, day_end_ms) or 0)
-        if (next_ms := following_ms(state, upstream, span.last_ms)) is not None:
-            last_ms = max(last_ms, newest_ms(state, job, before(next_ms)) or 0)
-        return Span(first_ms, last_ms)
+def needing(state: State, job: Job, need: Need, upstream: Job, span: Span) -> Span | None:
+    """The times of a job whose windows hold these upstream times, or that fall back on them."""
+    spec = job.template
+
+    def before(time_ms: int) -> int:
+        return windows.reaching_ms(spec, need, time_ms) - 1
+
+    if (first_ms := following_ms(state, job, before(span.first_ms))) is None:
+        return None
+    last_ms = following_ms(state, job, before(span.last_ms)) or first_ms
+    if need.same_day:  # every time of a day has the whole day in its window
+        day_end_ms = windows.shifted_ms(
+            spec, replace(need, offset_ms=-need.offset_ms), span.last_ms
+        )
+        last_ms = max(last_ms, newest_ms(state, job, day_end_ms) or 0)
+    if (next_ms := following_ms(state, upstream, span.last_ms)) is not None:
+        last_ms = max(last_ms, newest_ms(state, job, before(next_ms)) or 0)
+    return Span(first_ms, last_ms)
 
 
 def sort_members(members: dict[str, Member]) -> Iterator[None]:

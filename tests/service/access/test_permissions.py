@@ -24,7 +24,8 @@ ALLOWED = {
             GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns
             GetJobGrid""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
-            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun""",
+            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun
+            RepairJob""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("owner:red",): "ApplyAccess ListAccess RevokeToken",

@@ -136,7 +136,7 @@ def backfill(
             )
         causes: list[str] = []
         while found is not None and (found.end_time is None or found.unfinished_count):
-            causes = _note_blocked(client, name, causes)
+            causes = note_blocked(client, name, causes)
             if not wait:
                 break
             _output.note(_words(found))
@@ -148,7 +148,7 @@ def backfill(
     _show(settings, found, _words(found))
 
 
-def _note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
+def note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
     """Returns what blocks the job, and prints the causes that are not yet `noted`."""
     try:
         causes = [stall.message for stall in client.get_job(name).stalls]
@@ -175,7 +175,12 @@ def _note_end(counted: Backfill, to_time: datetime | None) -> None:
     """Prints where the backfill ends, because --to with a date leaves out most of that day."""
     if counted.last_time:
         _output.note(f"the last occurrence included is {shown_instant(counted.last_time)}")
-    if to_time and to_time == counted.to_time and to_time.timestamp() % DAY_S == 0:
+    note_midnight(to_time, counted.to_time)
+
+
+def note_midnight(to_time: datetime | None, used: datetime | None) -> None:
+    """Points to --through if a range ends where --to put it, at the start of a day."""
+    if to_time and to_time == used and to_time.timestamp() % DAY_S == 0:
         day = to_time.astimezone(UTC).date()
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
 

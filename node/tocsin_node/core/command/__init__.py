@@ -28,11 +28,13 @@ from tocsin_node.core.command.bulk import (
     AdvanceWide,
     BackfillRuns,
     BeginBackfill,
+    BeginRepair,
     BeginTzdata,
     CancelBackfills,
     DeleteCalendar,
     EndBackfill,
     EndWide,
+    RepairTimes,
     ReplanJob,
     ReplanZones,
     RerunTimes,
@@ -180,6 +182,8 @@ AnyCommand = (
     | BackfillRuns
     | EndBackfill
     | CancelBackfills
+    | BeginRepair
+    | RepairTimes
     | EnableAuth
     | ApplyAccess
     | RevokeToken

@@ -1,4 +1,4 @@
-"""Commands of bulk operations: calendar changes, tzdata updates and backfills."""
+"""Commands of bulk operations: calendar changes, tzdata updates, backfills and repairs."""
 
 from __future__ import annotations
 
@@ -160,3 +160,32 @@ class CancelBackfills(Command, frozen=True, tag=53):
     request: RequestKey
     name: str
     downstream: tuple[str, ...]  # the downstream jobs whose runs the caller may cancel
+
+
+class BeginRepair(Command, frozen=True, tag=54):
+    """Starts a repair, which runs unsuccessful times again and then the times that need them."""
+
+    schema: ClassVar[int] = 7
+
+    request: RequestKey
+    from_ms: int
+    to_ms: int
+    seen_index: int  # the log index at which the leader began to plan it
+    jobs: tuple[RerunJob, ...]  # the named job comes first, even if it has no time to run
+    runs: tuple[str, ...] = ()  # runs that `after` started, to retry with the current definition
+
+    @property
+    def name(self) -> str:
+        return self.jobs[0].job
+
+
+class RepairTimes(Command, frozen=True, tag=55):
+    """Starts the next times of one job in a repair."""
+
+    schema: ClassVar[int] = 7
+
+    change: int
+    job: str
+    created: int  # how many of the job's times the repair had started before this command
+    count: int
+    skipped: BackfillRuns | None = None  # set if the times were skipped or missed

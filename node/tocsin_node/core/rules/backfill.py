@@ -27,6 +27,7 @@ from tocsin_node.core.command import (
 from tocsin_node.core.model import (
     BulkOperation,
     Cause,
+    Job,
     Outcome,
     Range,
     RunState,
@@ -162,9 +163,13 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
     refused = capacity.limit_refusal(state, shares.PENDING_RUNS, job.name, len(times))
     if refused and not needs.may_be_awaited(state, job.name, times[0]):
         return refused
-    if not order.again and _divided(state, job.name, command) is None:
+    if not order.again and not can_divide(state, job.name, command):
         return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} was changed concurrently")
     return None
+
+
+def can_divide(state: State, name: str, command: BackfillRuns) -> bool:
+    return _divided(state, name, command) is not None
 
 
 def divide(state: State, name: str, command: BackfillRuns) -> None:
@@ -239,25 +244,7 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
     order = Order.read(change.subject)
     if not order.again:
         divide(state, order.job, command)
-    job = state.jobs[order.job]
-    for time_ms in command.times:
-        run = reruns.backfill_run(state, job, time_ms, order.again, change.id)
-        old = state.runs.get(run.name)
-        if old is None:
-            put_run(state, run)
-        elif order.again:
-            reruns.reuse(state, change.id, old)
-        elif state.schema >= 7 and checks.ended(old):
-            # A run of this name exists, but it missed its start deadline and never ran. Replace it,
-            # because its job definition and the times that it covers may be out of date.
-            remove_run(state, old.name)
-            put_run(state, changed(run, hand_retry_count=old.hand_retry_count + 1))
-        elif checks.ended(old):
-            again = runs.anew(state, old)
-            origin = replace(
-                old.origin, cause=run.cause, due_time_ms=run.due_time_ms, rerun=run.origin.rerun
-            )
-            put_run(state, changed(replace(again, origin=origin), released_to_ms=0))
+    create_runs(state, change.id, state.jobs[order.job], command.times, order.again)
     state.put_wide(
         replace(
             change,
@@ -266,6 +253,28 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         )
     )
     return Applied()
+
+
+def create_runs(state: State, change: int, job: Job, times: tuple[int, ...], again: str) -> None:
+    """Creates the runs of a backfill. `again` is as in `Order`."""
+    for time_ms in times:
+        run = reruns.backfill_run(state, job, time_ms, again, change)
+        old = state.runs.get(run.name)
+        if old is None:
+            put_run(state, run)
+        elif again:
+            reruns.reuse(state, change, old)
+        elif state.schema >= 7 and checks.ended(old):
+            # A run of this name exists, but it missed its start deadline and never ran. Replace it,
+            # because its job definition and the times that it covers may be out of date.
+            remove_run(state, old.name)
+            put_run(state, changed(run, hand_retry_count=old.hand_retry_count + 1))
+        elif checks.ended(old):
+            retried = runs.anew(state, old)
+            origin = replace(
+                old.origin, cause=run.cause, due_time_ms=run.due_time_ms, rerun=run.origin.rerun
+            )
+            put_run(state, changed(replace(retried, origin=origin), released_to_ms=0))
 
 
 def end_backfill(state: State, command: EndBackfill) -> Result:
@@ -294,7 +303,7 @@ def waiting_runs(state: State, name: str) -> list[str]:
     names = [run for run in unfinished(state, name) if state.runs[run].origin.rerun not in foreign]
     for rerun in own:
         names += reruns.downstream_runs(state, rerun.id)
-    return [run for run in names if run in state.waiting]
+    return [run for run in dict.fromkeys(names) if run in state.waiting]
 
 
 def cancel_backfills(state: State, command: CancelBackfills) -> Result:
@@ -304,10 +313,11 @@ def cancel_backfills(state: State, command: CancelBackfills) -> Result:
     names = [run for run in waiting_runs(state, command.name) if state.runs[run].job in jobs]
     _cancel_runs(state, names)
     change = of_job(state, command.name) or of_job(state, command.name, over=True)
-    if change is not None and (names or change.end_time_ms is None):
+    if change is not None and names:
         _mark_cancelled(state, change)
-        if change.end_time_ms is None:
-            bulk.end(state, EndWide(change.id))
+    while (change := of_job(state, command.name)) is not None:  # A repair may be active as well.
+        _mark_cancelled(state, change)
+        bulk.end(state, EndWide(change.id))
     checks.remember(state, command.request, command.name)
     return Applied()
 

@@ -1,7 +1,7 @@
 """`backfill --downstream`: also runs the jobs that need the backfilled job.
 
 A `Rerun` record lists those "downstream" jobs and the times to run. This module stores the record,
-creates the downstream runs and records how they end.
+creates the downstream runs and records how they end. Repairs (repairs.py) use the same record.
 """
 
 from __future__ import annotations
@@ -12,7 +12,19 @@ from msgspec.structs import replace
 
 from tocsin_node.core import shares
 from tocsin_node.core.command import RerunTimes
-from tocsin_node.core.model import Cause, Job, Origin, Run, changed, namespace_of, new_run, utc_name
+from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
+    Cause,
+    Job,
+    Origin,
+    Outcome,
+    Run,
+    RunState,
+    changed,
+    namespace_of,
+    new_run,
+    utc_name,
+)
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import capacity, checks, needs, params
@@ -22,7 +34,9 @@ from tocsin_node.core.store.state import State
 KEPT_PER_NAMESPACE = 20  # `Rerun` records to keep for backfills that have created all their runs
 
 
-def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
+def begin(
+    state: State, request: str, jobs: tuple[RerunJob, ...], *, is_repair: bool = False
+) -> None:
     """Stores the `Rerun` record of the backfill that this log entry begins, and drops old ones."""
     namespace, kept = namespace_of(jobs[0].job), 1
     for old in reversed(list(state.reruns.values())):
@@ -33,7 +47,7 @@ def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
         is_expired = old.time_ms + state.limits.run_retention_ms < state.time_ms
         if is_expired or (is_own and kept > KEPT_PER_NAMESPACE):
             del state.reruns[old.id]
-    state.reruns[state.index] = Rerun(state.index, request, state.time_ms, jobs)
+    state.reruns[state.index] = Rerun(state.index, request, state.time_ms, jobs, is_repair)
 
 
 def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int) -> Run:
@@ -61,7 +75,7 @@ def unfinished(state: State, change: int, job: str) -> Iterator[Run]:
 
 def downstream_runs(state: State, change: int) -> list[str]:
     """The unfinished runs that a backfill has created for its downstream jobs."""
-    parts = state.reruns[change].jobs[1:] if change in state.reruns else ()
+    parts = state.reruns[change].listed if change in state.reruns else ()
     return [run.name for part in parts for run in unfinished(state, change, part.job)]
 
 
@@ -70,7 +84,7 @@ def remaining(state: State, change: int) -> list[RerunJob]:
     rerun = state.reruns.get(change)
     return [
         part
-        for part in (rerun.jobs[1:] if rerun is not None else ())
+        for part in (rerun.listed if rerun is not None else ())
         if part.created < part.count
         and (job := state.job(part.job)) is not None
         and job.uid == part.uid
@@ -129,8 +143,51 @@ def reuse(state: State, change: int, run: Run) -> None:
         put_run(state, changed(replace(run, origin=origin), revision=state.index))
 
 
+def active_repairs(state: State) -> list[Rerun]:
+    return [each for each in map(state.reruns.get, state.wide_active) if each and each.is_repair]
+
+
+def queued(state: State, job: Job) -> list[RerunJob]:
+    """A job's part in each active repair that has yet to start some of its times."""
+    parts = (repair.of_job(job.name) for repair in active_repairs(state))
+    return [part for part in parts if part and part.uid == job.uid and part.created < part.count]
+
+
+def times_of(
+    state: State, part: RerunJob, run: Run, first_ms: int = 0, last_ms: int = 2**53
+) -> list[int]:
+    """The times of a part, between two instants, that a scheduled run has or covers."""
+    first_ms, last_ms = max(first_ms, run.covers_from_ms or 0), min(last_ms, run.covers_to_ms or 0)
+    if first_ms > last_ms:
+        return []
+
+    def is_covered(time_ms: int) -> bool:
+        kept = state.ledger[run.job].range_at(time_ms)
+        return kept is not None and kept.outcome is Outcome.COALESCED and kept.run == run.name
+
+    times = part.between(first_ms - 1, last_ms)
+    return [ms for ms in times if ms == run.nominal_time_ms or is_covered(ms)]
+
+
 def run_ended(state: State, run: Run) -> None:
-    _record(state, run.origin.rerun, run)
+    """Records the result of a backfill's run, or of a run that was retried by hand.
+
+    A repair runs times that earlier records list too, and the runs of those may wait for them.
+    """
+    own = state.reruns.get(run.origin.rerun)
+    if own is not None and not own.is_repair:
+        _record(state, own.id, run)
+    if state.schema < 7 or run.cause not in SCHEDULED_CAUSES or state.jobs[run.job].deleted:
+        return
+    is_repaired = bool(run.hand_retry_count) or (own is not None and own.is_repair)
+    for rerun in [each for each in state.reruns.values() if each.is_repair or is_repaired]:
+        if (part := rerun.of_job(run.job)) is None or part.uid != run.uid:
+            continue
+        for time_ms in times_of(state, part, run):
+            was_pending = part.between(time_ms - 1, time_ms)[time_ms] is RunState.PENDING
+            if rerun.is_repair if was_pending else run.state is not RunState.CANCELLED:
+                part = part.with_state(time_ms, run.state)
+        state.reruns[rerun.id] = rerun.with_job(part)
 
 
 def _record(state: State, change: int, run: Run) -> None:

@@ -548,14 +548,17 @@ def _has_room(state: State, run: Run) -> bool:
 def _retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
     """Retries a run by hand. It waits for its needs again, unless they are to be ignored."""
     if checks.ended(run):
-        _requeue(state, changed(run, released_to_ms=0), command.current_definition)
+        requeue(
+            state, changed(run, released_to_ms=0), current_definition=command.current_definition
+        )
     elif command.current_definition:
         restart(state, run)
     if command.ignore_needs and (run := state.runs[run.name]).awaits_needs:
         put_run(state, needs.released(state, run))
 
 
-def _requeue(state: State, run: Run, current_definition: bool) -> None:
+def requeue(state: State, run: Run, *, current_definition: bool) -> None:
+    """Stores a run as PENDING, with all its attempts available."""
     job, again = state.jobs[run.job], anew(state, run)
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
@@ -570,7 +573,7 @@ def _requeue(state: State, run: Run, current_definition: bool) -> None:
 def restart(state: State, run: Run) -> None:
     """Retries a waiting run with its job's current definition, without ending it first."""
     _close_ranges(state, run)
-    _requeue(state, run, current_definition=True)
+    requeue(state, run, current_definition=True)
     # The run was PENDING and still is, so `put_run` did not update the indexes. Do that here, as
     # its queue may have changed.
     if run.state is RunState.PENDING:
@@ -637,7 +640,7 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
     streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
-        if run.origin.rerun:
+        if state.reruns:
             reruns.run_ended(state, run)
     elif run.job in state.retention.results:
         first_run_ended(state, run)

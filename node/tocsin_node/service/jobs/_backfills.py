@@ -203,7 +203,7 @@ class Backfills(ServiceBase):
         if change is None:  # it ended long ago, and its record was evicted
             return job_pb2.Backfill(id=id_)
         state, job = self._replica.state, Order.read(change.subject).job
-        unfinished = len(rules.unfinished(state, job)) + len(reruns.downstream_runs(state, id_))
+        unfinished = len({*rules.unfinished(state, job), *reruns.downstream_runs(state, id_)})
         parts = state.reruns[id_].jobs if id_ in state.reruns else ()
         proto = _proto(change, parts, unfinished=unfinished)
         for at in reversed(range(len(proto.downstream))):

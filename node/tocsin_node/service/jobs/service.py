@@ -12,6 +12,7 @@ from tocsin_node.service._pages import (
 )
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.jobs._backfills import Backfills
+from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
@@ -60,6 +61,7 @@ class JobService:
         self.BackfillJob = backfills.BackfillJob
         self.GetBackfill = backfills.GetBackfill
         self.CancelBackfill = backfills.CancelBackfill
+        self.RepairJob = Repairs(replica, slices).RepairJob
 
         self.triggers = triggers = Triggers(replica, queue, proposer)
         self.TriggerJob = triggers.TriggerJob

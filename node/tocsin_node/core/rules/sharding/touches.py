@@ -73,10 +73,11 @@ NAMES: dict[type, _Names] = {
         *(c.CreateJobs, c.CancelRuns, c.RetryRuns, c.MoveRuns, c.SweepRuns, Fires, MixedFires),
     ),
     **_rows(lambda state, command: command.runs, c.ReleaseRuns, c.EndChildren, Grants, Successes),
-    **_rows(lambda state, command: [command.job], c.CancelDeleted, c.RerunTimes),
+    **_rows(lambda state, command: [command.job], c.CancelDeleted, c.RerunTimes, c.RepairTimes),
     **_rows(_gate, c.SetGate, c.PauseGate, c.DeleteGate),
     **_rows(_bulk_operation, c.AdvanceWide, c.EndWide, c.BackfillRuns, c.EndBackfill),
     c.BeginBackfill: _backfill,
+    c.BeginRepair: lambda state, command: [*(part.job for part in command.jobs), *command.runs],
     c.CancelBackfills: lambda state, command: [command.name, *command.downstream],
     c.ApplyJobs: _batch,
     # These concern the shard as a whole.

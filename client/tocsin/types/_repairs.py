@@ -1,0 +1,78 @@
+"""The plan and the progress of a repair."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+
+@dataclass(frozen=True, kw_only=True)
+class RepairProblem:
+    """A scheduled time that has not succeeded.
+
+    Attributes:
+        time: The nominal time.
+        state: `failed`, `cancelled`, `skipped`, `missed` or `unknown`.
+        run, reason: Its run and that run's `reason`, if the run is still kept.
+    """
+
+    time: datetime
+    state: str
+    run: str = ""
+    reason: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobRepair:
+    """One job of a repair. Each of its times is in one count.
+
+    Attributes:
+        job: The job's name.
+        failed_count, cancelled_count: Times that ended so. They are run.
+        skipped_count: Times that were skipped or missed. They are run.
+        rerun_count: Times that are run again, because they need a time that is run.
+        restarted_count: Waiting times that take the current definition and wait for their needs
+            again.
+        succeeded_count, unfinished_count: Times that are left alone.
+        unknown_count: Times whose result is no longer known. They are never run.
+        paused_count: Times that have not fired because the job is paused.
+        left_out: None of its times is run, because the caller is not its operator.
+        problems: The first 20 unsuccessful times, and the first 20 unknown ones.
+    """
+
+    job: str
+    failed_count: int = 0
+    cancelled_count: int = 0
+    skipped_count: int = 0
+    rerun_count: int = 0
+    restarted_count: int = 0
+    succeeded_count: int = 0
+    unfinished_count: int = 0
+    unknown_count: int = 0
+    paused_count: int = 0
+    left_out: bool = False
+    problems: tuple[RepairProblem, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Repair:
+    """What a period of a pipeline still lacks, and what a repair runs.
+
+    Attributes:
+        job: The name of the job that was asked for.
+        from_time, to_time: The period, both inclusive.
+        jobs: The jobs that the caller may view, upstream first.
+        run_count: The number of times that the repair runs.
+        in_progress: Some of the times are running, or can start without further action.
+        complete: Every time has succeeded or is excluded.
+        notes: What a repair cannot fix, such as a pause, and what to do about it.
+    """
+
+    job: str
+    from_time: datetime
+    to_time: datetime
+    jobs: tuple[JobRepair, ...] = ()
+    run_count: int = 0
+    in_progress: bool = False
+    complete: bool = False
+    notes: tuple[str, ...] = ()

@@ -1,0 +1,234 @@
+"""Repairs on a whole cluster with a virtual clock."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.testing.test_needs import ONCE, Pipeline, day
+from tocsin import (
+    After,
+    AfterCondition,
+    Calendar,
+    CalendarDates,
+    Job,
+    MisfirePolicy,
+    Need,
+    RunState,
+)
+from tocsin.errors import InvalidArgument, NotFound
+from tocsin.testing import Cluster
+from tocsin_node.core.store import retention
+from tocsin_node.planning import repair as planning
+
+DAILY = "0 1 * * *"
+LONG = timedelta(days=30)
+
+
+@pytest.fixture
+async def p():
+    async with Cluster.embedded(now="2027-03-01T00:30:00Z") as cluster:
+        pipeline = Pipeline(cluster)
+        await pipeline.serve()
+        yield pipeline
+
+
+async def repaired(p, name, first, last=None, **options):
+    """Repairs a period, and returns the plan and the survey afterwards."""
+    p.ran.clear()
+    plan = await p.client.repair(name, first, last, **options)
+    await p.cluster.advance(30)
+    return plan, await p.client.repair(name, first, plan.to_time, validate_only=True, **options)
+
+
+def counts(found):
+    return {
+        job.job.partition("/")[2]: {
+            name.removesuffix("_count"): count
+            for name, count in vars(job).items()
+            if name.endswith("_count") and count
+        }
+        for job in found.jobs
+    }
+
+
+async def test_it_runs_what_is_missing_upstream_first_and_nothing_twice(p):
+    await p.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-03-05")]))
+    await p.job("a", DAILY, exclusions=["off"])
+    await p.job("b", DAILY, Need("a", if_skipped="ignore"), needs_timeout=timedelta(hours=1))
+    await p.job("c", DAILY, "b", needs_timeout=LONG)
+    p.broken.add("a 02 01:00")
+    await p.to("02 12:00")
+    await p.client.pause_job("a")
+    await p.to("03 01:30")
+    await p.client.resume_job("a", skip=True)
+    await p.to("05 12:00")
+    p.broken.clear()
+
+    plan, after = await repaired(p, "c", day(1))
+    assert counts(plan) == {
+        "a": {"failed": 1, "skipped": 1, "succeeded": 2},
+        "b": {"failed": 1, "rerun": 1, "succeeded": 3},
+        "c": {"restarted": 1, "rerun": 1, "succeeded": 3},
+    }
+    assert (plan.run_count, plan.in_progress, plan.complete) == (6, True, False)
+    for time in ("02 01:00", "03 01:00"):
+        assert [name for name in p.ran if time in name] == [f"{job} {time}" for job in "abc"]
+    assert (len(p.ran), after.run_count, after.in_progress, after.complete) == (6, 0, False, True)
+    # The failed run was retried and the skipped time backfilled, so they keep their keys.
+    runs = await p.cluster.runs("a")
+    assert not [run for run in runs if "~" in run.name or run.state is not RunState.SUCCEEDED]
+    await repaired(p, "a", day(1))
+    assert p.ran == []
+
+
+async def test_a_backfill_of_a_broken_definition_is_repaired_while_it_is_active(p):
+    await p.job("a", DAILY, payload=Job.json(unexpected=1), keep_runs=3)
+    await p.job("b", DAILY, "a")
+    start = day(1) - timedelta(days=20)
+    await p.client.backfill("a", start, again=True, downstream=True)
+    await p.cluster.advance(60)
+    assert not (await p.client.get_backfill("a")).end_time
+    await p.job("a", DAILY, keep_runs=3)
+    _, after = await repaired(p, "a", start)
+    assert after.complete
+    assert len(p.of("a")) == len(p.of("b")) == len(set(p.ran)) / 2 == 20
+    assert all(p.ran.index(f"a {time}") < p.ran.index(f"b {time}") for time in p.of("b"))
+
+
+async def test_times_that_fail_again_are_reported_and_hold_up_no_others(p):
+    await p.job("a", "0 * * * *")
+    await p.job("b", "0 * * * *", "a", needs_timeout=timedelta(minutes=5))
+    p.broken = {f"a 01 {hour:02}:00" for hour in range(1, 16)}
+    await p.to("01 15:30")
+    p.broken.remove("a 01 15:00")
+    _, after = await repaired(p, "a", day(1))
+    assert p.ran == ["a 01 15:00", "b 01 15:00"]
+    assert (after.in_progress, after.complete) == (False, False)
+    assert counts(after) == {
+        "a": {"failed": 14, "succeeded": 1},
+        "b": {"restarted": 14, "succeeded": 1},
+    }
+    problem = after.jobs[0].problems[0]
+    assert (problem.time, problem.run) == (day(1, 1), "default/a/20270301T010000Z")
+    p.broken.clear()
+    _, after = await repaired(p, "a", day(1))
+    assert (after.complete, len(p.ran)) == (True, 28)
+
+
+async def test_a_repeat_runs_nothing_twice_and_a_new_leader_continues(p):
+    await p.job("a", "0 * * * *", misfire_policy=MisfirePolicy.SKIP)
+    await p.job("b", DAILY, Need("a", if_skipped="ignore"))
+    await p.client.pause_job("a")
+    await p.to("02 01:30")
+    await p.client.resume_job("a")
+    await p.cluster.advance(5)
+    await p.client.pause_queue("default")
+    p.ran.clear()
+    assert (await p.client.repair("b", day(1))).run_count == 27
+    again = await p.client.repair("a", day(1))
+    assert (again.run_count, again.in_progress) == (0, True)
+    await p.cluster.kill_leader()
+    await p.client.resume_queue("default")
+    await p.cluster.advance(30)
+    assert (len(p.ran), len(set(p.ran)), p.ran[-1]) == (27, 27, "b 02 01:00")
+
+
+async def test_cancelling_it_stops_its_runs(p):
+    await p.job("a", "0 * * * *")
+    p.broken = {f"a 01 {hour:02}:00" for hour in range(1, 16)}
+    await p.to("01 15:30")
+    p.broken.clear()
+    await p.client.pause_queue("default")
+    await p.client.repair("a", day(1))
+    await p.cluster.advance(1)
+    assert (await p.client.cancel_backfill("a")).cancelled
+    await p.client.resume_queue("default")
+    await p.cluster.advance(30)
+    assert p.ran == []
+    _, after = await repaired(p, "a", day(1))
+    assert (after.complete, len(p.ran)) == (True, 15)
+
+
+async def test_another_dependant_takes_part_only_with_the_times_that_need_a_repair(p):
+    await p.job("a", DAILY)
+    await p.job("b", DAILY, "a", needs_timeout=LONG)
+    await p.job("side", DAILY, Need("a", on_failure="fail"))
+    p.broken = {"a 02 01:00", "side 01 01:00", "side 02 01:00"}
+    await p.to("03 12:00")
+    p.broken.remove("a 02 01:00")
+    _, after = await repaired(p, "b", day(1))
+    assert (counts(after)["side"], after.complete) == ({"failed": 1}, False)
+    p.broken.clear()
+    _, after = await repaired(p, "b", day(1))
+    assert (p.ran, after.complete) == (["side 02 01:00"], True)
+    await repaired(p, "b", day(1), other_jobs=["side"])
+    assert p.ran == ["side 01 01:00"]
+
+
+async def test_the_named_job_runs_only_within_the_period(p):
+    await p.job("a", "0 2,14 * * *")
+    await p.job("b", "0 0 * * *", "a")
+    p.broken = {"a 01 02:00", "a 01 14:00"}
+    await p.to("02 01:00")
+    p.broken.clear()
+    _, after = await repaired(p, "a", day(1, 2), day(1, 2))
+    assert (p.ran, after.in_progress, after.complete) == (["a 01 02:00"], False, False)
+    assert "default/a at 2027-03-01T14:00:00Z failed" in after.notes[0]
+
+
+async def test_after_jobs_run_once_and_a_reaction_to_a_failure_is_not_retried(p):
+    await p.job("a", DAILY)
+    for name, condition in (("b", AfterCondition.SUCCESS), ("undo", AfterCondition.FAILURE)):
+        job = Job(name=name, handler="step", after=[After("a", condition)], retry_policy=ONCE)
+        await p.client.apply_job(job)
+    p.broken = {"b 01 01:00", "a 02 01:00", "undo 02 01:00"}
+    await p.to("03 12:00")
+    p.broken.clear()
+    _, after = await repaired(p, "b", day(1))
+    assert (sorted(p.ran), after.complete) == (["a 02 01:00", "b 01 01:00", "b 02 01:00"], True)
+
+
+async def test_unknown_results_are_listed_and_never_run(p, monkeypatch):
+    monkeypatch.setattr(retention, "RESULTS_MAX", 1)
+    await p.job("a", DAILY, keep_runs=1)
+    p.broken = {f"a 0{number} 01:00" for number in (1, 2, 3)}
+    await p.to("03 12:00")
+    p.broken.clear()
+    plan, after = await repaired(p, "a", day(1))
+    assert (plan.jobs[0].problems[0].time, plan.jobs[0].problems[0].state) == (day(1, 1), "unknown")
+    assert "a 01 01:00" not in p.ran
+    assert (after.complete, after.in_progress) == (False, False)
+    assert "no longer known" in after.notes[0]
+
+
+async def test_it_says_that_a_job_is_held_or_paused_or_too_new(p):
+    await p.job("a", DAILY, pause_after_failures=1)
+    p.broken.add("a 01 01:00")
+    await p.to("02 12:00")
+    p.broken.clear()
+    _, after = await repaired(p, "a", day(1))
+    assert (counts(after), after.in_progress) == ({"a": {"unfinished": 1, "paused": 1}}, False)
+    assert "is held" in after.notes[0]
+    await p.job("b", DAILY)
+    assert "was created after" in (await p.client.repair("b", day(1))).notes[0]
+    await p.client.pause_job("b")
+    await p.to("03 12:00")
+    assert "tocsin job resume default/b" in (await p.client.repair("b", day(1))).notes[0]
+
+
+async def test_bad_requests_are_refused(p, monkeypatch):
+    await p.job("a", "0 * * * *")
+    await p.client.apply_job(Job(name="manual", handler="step"))
+    await p.to("01 05:30")
+    monkeypatch.setattr(planning, "TIMES_MAX", 4)
+    with pytest.raises(NotFound):
+        await p.client.repair("a", day(1), other_jobs=["gone"])
+    for words, arguments, options in (
+        ("no scheduled times", ("manual", day(1)), {}),
+        ("before from_time", ("a", day(1, 2), day(1)), {}),
+        ("in the future", ("a", day(9)), {}),
+        ("up to 99", ("a", day(1)), {"other_jobs": ["a"] * 100}),
+        ("shorter period", ("a", day(1)), {}),
+    ):
+        with pytest.raises(InvalidArgument, match=words):
+            await p.client.repair(*arguments, **options)
