@@ -13,14 +13,16 @@ class Stall:
 
     Attributes:
         kind: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
-            edit), `upstream_failed`, `upstream_deleted`, `held` or `auto_paused`. Later releases
-            may add kinds.
+            edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held` or `auto_paused`.
+            Later releases may add kinds.
         subject: The queue, namespace or upstream job that needs attention.
         message: A description of the cause.
         fix: A command or action that removes it.
-        run_count: The waiting runs that it affects. For an edited job, among the first 1,000.
+        run_count: The waiting runs that it affects. It counts among the first 1,000 for an edited
+            job, and among the first 100 for `needs_unmet`.
         runs: The names of up to 5 of them.
         since_time: When the first of them was due, or when the upstream job failed.
+        blocked_by: The failed or cancelled run that is the root cause, if it is still kept.
     """
 
     kind: str
@@ -30,6 +32,7 @@ class Stall:
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_time: datetime | None = None
+    blocked_by: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -25,6 +25,8 @@ class GraphNode:
         run: The first stored run in that state. Empty if several times all succeeded.
         reason: What that run waits for, or which need it failed for.
         omitted_count: Its direct upstream or downstream jobs that the limit left out.
+        blocked: It waits, however indirectly, for a failure or another cause that needs a fix.
+        blocked_by: The failed or cancelled run that is the root cause, if the caller may view it.
     """
 
     job: str
@@ -40,6 +42,8 @@ class GraphNode:
     run: str = ""
     reason: str = ""
     omitted_count: int = 0
+    blocked: bool = False
+    blocked_by: str = ""
     merged_run_count: int = 0
     merged_time_count: int = 0
 

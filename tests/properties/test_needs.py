@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied
 from tocsin_node.planning import backfill, planner
+from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.needs import Judge
 from tocsin_node.schedule import Timetable, exclusion_of
 
@@ -196,13 +197,13 @@ class World:
             run = self.m.state.runs[name]
             answers, expected = judge.of_run(run), self.is_met(run)
             is_met = not answers[0].gaps
-            assert expected in (is_met, None), f"{name}: {judge.explain(run)}"
+            assert expected in (is_met, None), f"{name}: {judge.of_run(run)}"
             self.counts[is_met] += 1
             if is_met:
                 self.m.done(c.ReleaseRuns((name,), self.m.state.index, (answers[0].times,)))
                 self.m.succeed(name, self.m.grant(name))
             elif self.rng.random() < 0.1:
-                assert judge.explain(run).startswith("waits for its needs: ")
+                assert Causes(self.m.state).explain(run, bool).startswith("waits for its needs: ")
                 self.m.done(c.FailUnmet(name, self.m.state.index, "timed out"))
 
 

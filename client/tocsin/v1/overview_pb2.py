@@ -9,6 +9,7 @@ from google.protobuf import descriptor_pool as _descriptor_pool
 from google.protobuf import runtime_version as _runtime_version
 from google.protobuf import symbol_database as _symbol_database
 from google.protobuf.internal import builder as _builder
+
 _runtime_version.ValidateProtobufRuntimeVersion(
     _runtime_version.Domain.PUBLIC,
     5,
@@ -22,13 +23,9 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
-from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
-from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
-from tocsin.v1 import job_pb2 as tocsin_dot_v1_dot_job__pb2
-from tocsin.v1 import run_pb2 as tocsin_dot_v1_dot_run__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18tocsin/v1/overview.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13tocsin/v1/job.proto\x1a\x13tocsin/v1/run.proto\"\xb6\x01\n\nRunSummary\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.tocsin.v1.RunState\x12,\n\x08\x64ue_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x08lateness\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04late\x18\x05 \x01(\x08\x12\r\n\x05queue\x18\x06 \x01(\t\"6\n\x12GetOverviewRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xf3\x08\n\x13GetOverviewResponse\x12-\n\tscan_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12I\n\x0enamespace_jobs\x18\x02 \x03(\x0b\x32\x31.tocsin.v1.GetOverviewResponse.NamespaceJobsEntry\x12\x11\n\tjob_count\x18\x03 \x01(\x03\x12\x14\n\x0cpaused_count\x18\x04 \x01(\x03\x12\x15\n\rfailing_count\x18\x05 \x01(\x03\x12\x15\n\rrunning_count\x18\x06 \x01(\x03\x12\x15\n\rwaiting_count\x18\x07 \x01(\x03\x12\x12\n\nlate_count\x18\x08 \x01(\x03\x12\x13\n\x0b\x61lert_count\x18\t \x01(\x03\x12\x19\n\x11\x64\x65\x61\x64_letter_count\x18\n \x01(\x03\x12=\n\x08\x66\x61ilures\x18\x0b \x03(\x0b\x32+.tocsin.v1.GetOverviewResponse.FailureGroup\x12(\n\tlate_runs\x18\x0c \x03(\x0b\x32\x15.tocsin.v1.RunSummary\x12\x12\n\nalert_jobs\x18\r \x03(\t\x12\x32\n\x05hours\x18\x0e \x03(\x0b\x32#.tocsin.v1.GetOverviewResponse.Hour\x12\x41\n\nqueue_jobs\x18\x0f \x03(\x0b\x32-.tocsin.v1.GetOverviewResponse.QueueJobsEntry\x12G\n\rqueue_waiting\x18\x10 \x03(\x0b\x32\x30.tocsin.v1.GetOverviewResponse.QueueWaitingEntry\x1aZ\n\x0c\x46\x61ilureGroup\x12\x12\n\nerror_kind\x18\x01 \x01(\t\x12\x15\n\rerror_message\x18\x02 \x01(\t\x12\x11\n\tjob_count\x18\x03 \x01(\x03\x12\x0c\n\x04runs\x18\x04 \x03(\t\x1a\xf9\x01\n\x04Hour\x12.\n\nstart_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x17\n\x0fsucceeded_count\x18\x02 \x01(\x03\x12\x14\n\x0c\x66\x61iled_count\x18\x03 \x01(\x03\x12\x17\n\x0f\x63\x61ncelled_count\x18\x04 \x01(\x03\x12\x30\n\rmean_lateness\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12/\n\x0cmax_lateness\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x16\n\rstarted_count\x18\xd4\x02 \x01(\x03\x1a\x34\n\x12NamespaceJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a\x30\n\x0eQueueJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a\x33\n\x11QueueWaitingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"6\n\x12GetForecastRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xe2\x02\n\x13GetForecastResponse\x12-\n\tscan_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nstart_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x63ounts\x18\x03 \x03(\x03\x12\x33\n\x06queues\x18\x04 \x03(\x0b\x32#.tocsin.v1.GetForecastResponse.Load\x12\x32\n\x05peaks\x18\x05 \x03(\x0b\x32#.tocsin.v1.GetForecastResponse.Peak\x1a%\n\x04Load\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x03\x1aL\n\x04Peak\x12(\n\x04time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x0b\n\x03job\x18\x03 \x01(\t\"\x8c\x01\n\x11SearchJobsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x03 \x01(\t\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12\x11\n\tpage_size\x18\x05 \x01(\x05\x12\x12\n\npage_token\x18\x06 \x01(\t\x12\x10\n\x08stale_ok\x18\x07 \x01(\x08\"\xd2\x01\n\x12SearchJobsResponse\x12\x34\n\x07matches\x18\x01 \x03(\x0b\x32#.tocsin.v1.SearchJobsResponse.Match\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x1am\n\x05Match\x12\x1b\n\x03job\x18\x01 \x01(\x0b\x32\x0e.tocsin.v1.Job\x12\x11\n\tschedules\x18\x02 \x03(\t\x12#\n\x04runs\x18\x03 \x03(\x0b\x32\x15.tocsin.v1.RunSummary\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\"x\n\x12GetTimelineRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12/\n\x0b\x62\x65\x66ore_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tpage_size\x18\x03 \x01(\x05\x12\x10\n\x08stale_ok\x18\x04 \x01(\x08\"\xde\x01\n\x13GetTimelineResponse\x12\x35\n\x07\x65ntries\x18\x01 \x03(\x0b\x32$.tocsin.v1.GetTimelineResponse.Entry\x12\x13\n\x0bhas_earlier\x18\x02 \x01(\x08\x1a{\n\x05\x45ntry\x12)\n\x05range\x18\x01 \x01(\x0b\x32\x1a.tocsin.v1.OccurrenceRange\x12\"\n\x03run\x18\x02 \x01(\x0b\x32\x15.tocsin.v1.RunSummary\x12#\n\x06result\x18\x03 \x01(\x0e\x32\x13.tocsin.v1.RunState\"\x84\x01\n\x12GetJobGraphRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nlocal_time\x18\x03 \x01(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"9\n\x13GetJobGraphResponse\x12\"\n\x05graph\x18\x01 \x01(\x0b\x32\x13.tocsin.v1.JobGraph\"\xc8\x01\n\x08JobGraph\x12\x0b\n\x03job\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x31\n\rprevious_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12-\n\tnext_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12#\n\x05nodes\x18\x05 \x03(\x0b\x32\x14.tocsin.v1.GraphNode\"\xd4\x02\n\tGraphNode\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\x05\x12\r\n\x05needs\x18\x03 \x03(\t\x12\r\n\x05\x61\x66ter\x18\x04 \x03(\t\x12\r\n\x05state\x18\x05 \x01(\t\x12-\n\tfrom_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07to_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x63ount\x18\x08 \x01(\x05\x12\x17\n\x0fsucceeded_count\x18\t \x01(\x05\x12\x11\n\ttruncated\x18\n \x01(\x08\x12\x0b\n\x03run\x18\x0b \x01(\t\x12\x0e\n\x06reason\x18\x0c \x01(\t\x12\x15\n\romitted_count\x18\r \x01(\x05\x12\x18\n\x10merged_run_count\x18\x14 \x01(\x05\x12\x19\n\x11merged_time_count\x18\x15 \x01(\x03\"\xd8\x01\n\x11GetJobGridRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06period\x18\x02 \x01(\t\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12-\n\tfrom_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07to_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08max_jobs\x18\x06 \x01(\x05\x12\x12\n\npage_token\x18\x07 \x01(\t\x12\x10\n\x08stale_ok\x18\x08 \x01(\x08\"O\n\x12GetJobGridResponse\x12 \n\x04grid\x18\x01 \x01(\x0b\x32\x12.tocsin.v1.JobGrid\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xc8\x01\n\x07JobGrid\x12+\n\x07\x63olumns\x18\x01 \x03(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12 \n\x04rows\x18\x03 \x03(\x0b\x32\x12.tocsin.v1.GridRow\x12\x11\n\ttruncated\x18\x04 \x01(\x08\x12-\n\tread_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\\\n\x07GridRow\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\x05\x12\x11\n\tscheduled\x18\x03 \x01(\x08\x12\"\n\x05\x63\x65lls\x18\x04 \x03(\x0b\x32\x13.tocsin.v1.GridCell\"\xf8\x01\n\x08GridCell\x12\r\n\x05state\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0b\n\x03run\x18\x03 \x01(\t\x12\r\n\x05\x63ount\x18\x04 \x01(\x05\x12\x17\n\x0fsucceeded_count\x18\x05 \x01(\x05\x12\x11\n\ttruncated\x18\x06 \x01(\x08\x12\x1a\n\x12\x63overing_run_count\x18\x07 \x01(\x05\x12\x15\n\rcovered_count\x18\x08 \x01(\x05\x12\x13\n\x0b\x62y_due_time\x18\t \x01(\x08\x12\x0f\n\x07\x62locked\x18\n \x01(\x08\x12\x12\n\nblocked_by\x18\x0b \x01(\t\"5\n\x13GetChildGridRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xcb\x02\n\x14GetChildGridResponse\x12\x37\n\x07\x63olumns\x18\x01 \x03(\x0b\x32&.tocsin.v1.GetChildGridResponse.Column\x12\x31\n\x04rows\x18\x02 \x03(\x0b\x32#.tocsin.v1.GetChildGridResponse.Row\x12\x15\n\romitted_count\x18\x03 \x01(\x05\x1a?\n\x06\x43olumn\x12\x0b\n\x03run\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x1a%\n\x04\x43\x65ll\x12\r\n\x05state\x18\x01 \x01(\t\x12\x0e\n\x06stored\x18\x02 \x01(\x08\x1aH\n\x03Row\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x33\n\x05\x63\x65lls\x18\x02 \x03(\x0b\x32$.tocsin.v1.GetChildGridResponse.Cell2\xb0\x04\n\x0fOverviewService\x12L\n\x0bGetOverview\x12\x1d.tocsin.v1.GetOverviewRequest\x1a\x1e.tocsin.v1.GetOverviewResponse\x12L\n\x0bGetForecast\x12\x1d.tocsin.v1.GetForecastRequest\x1a\x1e.tocsin.v1.GetForecastResponse\x12I\n\nSearchJobs\x12\x1c.tocsin.v1.SearchJobsRequest\x1a\x1d.tocsin.v1.SearchJobsResponse\x12L\n\x0bGetTimeline\x12\x1d.tocsin.v1.GetTimelineRequest\x1a\x1e.tocsin.v1.GetTimelineResponse\x12L\n\x0bGetJobGraph\x12\x1d.tocsin.v1.GetJobGraphRequest\x1a\x1e.tocsin.v1.GetJobGraphResponse\x12I\n\nGetJobGrid\x12\x1c.tocsin.v1.GetJobGridRequest\x1a\x1d.tocsin.v1.GetJobGridResponse\x12O\n\x0cGetChildGrid\x12\x1e.tocsin.v1.GetChildGridRequest\x1a\x1f.tocsin.v1.GetChildGridResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18tocsin/v1/overview.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13tocsin/v1/job.proto\x1a\x13tocsin/v1/run.proto\"\xc7\x01\n\nRunSummary\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.tocsin.v1.RunState\x12,\n\x08\x64ue_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x08lateness\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04late\x18\x05 \x01(\x08\x12\r\n\x05queue\x18\x06 \x01(\t\x12\x0f\n\x07partial\x18\x07 \x01(\x08\"6\n\x12GetOverviewRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xf3\x08\n\x13GetOverviewResponse\x12-\n\tscan_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12I\n\x0enamespace_jobs\x18\x02 \x03(\x0b\x32\x31.tocsin.v1.GetOverviewResponse.NamespaceJobsEntry\x12\x11\n\tjob_count\x18\x03 \x01(\x03\x12\x14\n\x0cpaused_count\x18\x04 \x01(\x03\x12\x15\n\rfailing_count\x18\x05 \x01(\x03\x12\x15\n\rrunning_count\x18\x06 \x01(\x03\x12\x15\n\rwaiting_count\x18\x07 \x01(\x03\x12\x12\n\nlate_count\x18\x08 \x01(\x03\x12\x13\n\x0b\x61lert_count\x18\t \x01(\x03\x12\x19\n\x11\x64\x65\x61\x64_letter_count\x18\n \x01(\x03\x12=\n\x08\x66\x61ilures\x18\x0b \x03(\x0b\x32+.tocsin.v1.GetOverviewResponse.FailureGroup\x12(\n\tlate_runs\x18\x0c \x03(\x0b\x32\x15.tocsin.v1.RunSummary\x12\x12\n\nalert_jobs\x18\r \x03(\t\x12\x32\n\x05hours\x18\x0e \x03(\x0b\x32#.tocsin.v1.GetOverviewResponse.Hour\x12\x41\n\nqueue_jobs\x18\x0f \x03(\x0b\x32-.tocsin.v1.GetOverviewResponse.QueueJobsEntry\x12G\n\rqueue_waiting\x18\x10 \x03(\x0b\x32\x30.tocsin.v1.GetOverviewResponse.QueueWaitingEntry\x1aZ\n\x0c\x46\x61ilureGroup\x12\x12\n\nerror_kind\x18\x01 \x01(\t\x12\x15\n\rerror_message\x18\x02 \x01(\t\x12\x11\n\tjob_count\x18\x03 \x01(\x03\x12\x0c\n\x04runs\x18\x04 \x03(\t\x1a\xf9\x01\n\x04Hour\x12.\n\nstart_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x17\n\x0fsucceeded_count\x18\x02 \x01(\x03\x12\x14\n\x0c\x66\x61iled_count\x18\x03 \x01(\x03\x12\x17\n\x0f\x63\x61ncelled_count\x18\x04 \x01(\x03\x12\x30\n\rmean_lateness\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12/\n\x0cmax_lateness\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x16\n\rstarted_count\x18\xd4\x02 \x01(\x03\x1a\x34\n\x12NamespaceJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a\x30\n\x0eQueueJobsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a\x33\n\x11QueueWaitingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"6\n\x12GetForecastRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xe2\x02\n\x13GetForecastResponse\x12-\n\tscan_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nstart_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x63ounts\x18\x03 \x03(\x03\x12\x33\n\x06queues\x18\x04 \x03(\x0b\x32#.tocsin.v1.GetForecastResponse.Load\x12\x32\n\x05peaks\x18\x05 \x03(\x0b\x32#.tocsin.v1.GetForecastResponse.Peak\x1a%\n\x04Load\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0e\n\x06\x63ounts\x18\x02 \x03(\x03\x1aL\n\x04Peak\x12(\n\x04time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x0b\n\x03job\x18\x03 \x01(\t\"\x8c\x01\n\x11SearchJobsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x03 \x01(\t\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12\x11\n\tpage_size\x18\x05 \x01(\x05\x12\x12\n\npage_token\x18\x06 \x01(\t\x12\x10\n\x08stale_ok\x18\x07 \x01(\x08\"\xd2\x01\n\x12SearchJobsResponse\x12\x34\n\x07matches\x18\x01 \x03(\x0b\x32#.tocsin.v1.SearchJobsResponse.Match\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x1am\n\x05Match\x12\x1b\n\x03job\x18\x01 \x01(\x0b\x32\x0e.tocsin.v1.Job\x12\x11\n\tschedules\x18\x02 \x03(\t\x12#\n\x04runs\x18\x03 \x03(\x0b\x32\x15.tocsin.v1.RunSummary\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\"x\n\x12GetTimelineRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12/\n\x0b\x62\x65\x66ore_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tpage_size\x18\x03 \x01(\x05\x12\x10\n\x08stale_ok\x18\x04 \x01(\x08\"\xde\x01\n\x13GetTimelineResponse\x12\x35\n\x07\x65ntries\x18\x01 \x03(\x0b\x32$.tocsin.v1.GetTimelineResponse.Entry\x12\x13\n\x0bhas_earlier\x18\x02 \x01(\x08\x1a{\n\x05\x45ntry\x12)\n\x05range\x18\x01 \x01(\x0b\x32\x1a.tocsin.v1.OccurrenceRange\x12\"\n\x03run\x18\x02 \x01(\x0b\x32\x15.tocsin.v1.RunSummary\x12#\n\x06result\x18\x03 \x01(\x0e\x32\x13.tocsin.v1.RunState\"\x84\x01\n\x12GetJobGraphRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nlocal_time\x18\x03 \x01(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"9\n\x13GetJobGraphResponse\x12\"\n\x05graph\x18\x01 \x01(\x0b\x32\x13.tocsin.v1.JobGraph\"\xc8\x01\n\x08JobGraph\x12\x0b\n\x03job\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x31\n\rprevious_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12-\n\tnext_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12#\n\x05nodes\x18\x05 \x03(\x0b\x32\x14.tocsin.v1.GraphNode\"\xf9\x02\n\tGraphNode\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\x05\x12\r\n\x05needs\x18\x03 \x03(\t\x12\r\n\x05\x61\x66ter\x18\x04 \x03(\t\x12\r\n\x05state\x18\x05 \x01(\t\x12-\n\tfrom_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07to_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x63ount\x18\x08 \x01(\x05\x12\x17\n\x0fsucceeded_count\x18\t \x01(\x05\x12\x11\n\ttruncated\x18\n \x01(\x08\x12\x0b\n\x03run\x18\x0b \x01(\t\x12\x0e\n\x06reason\x18\x0c \x01(\t\x12\x15\n\romitted_count\x18\r \x01(\x05\x12\x0f\n\x07\x62locked\x18\x0e \x01(\x08\x12\x12\n\nblocked_by\x18\x0f \x01(\t\x12\x18\n\x10merged_run_count\x18\x14 \x01(\x05\x12\x19\n\x11merged_time_count\x18\x15 \x01(\x03\"\xd8\x01\n\x11GetJobGridRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06period\x18\x02 \x01(\t\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12-\n\tfrom_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12+\n\x07to_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08max_jobs\x18\x06 \x01(\x05\x12\x12\n\npage_token\x18\x07 \x01(\t\x12\x10\n\x08stale_ok\x18\x08 \x01(\x08\"O\n\x12GetJobGridResponse\x12 \n\x04grid\x18\x01 \x01(\x0b\x32\x12.tocsin.v1.JobGrid\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xc8\x01\n\x07JobGrid\x12+\n\x07\x63olumns\x18\x01 \x03(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12 \n\x04rows\x18\x03 \x03(\x0b\x32\x12.tocsin.v1.GridRow\x12\x11\n\ttruncated\x18\x04 \x01(\x08\x12-\n\tread_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\\\n\x07GridRow\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\r\n\x05level\x18\x02 \x01(\x05\x12\x11\n\tscheduled\x18\x03 \x01(\x08\x12\"\n\x05\x63\x65lls\x18\x04 \x03(\x0b\x32\x13.tocsin.v1.GridCell\"\xf8\x01\n\x08GridCell\x12\r\n\x05state\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0b\n\x03run\x18\x03 \x01(\t\x12\r\n\x05\x63ount\x18\x04 \x01(\x05\x12\x17\n\x0fsucceeded_count\x18\x05 \x01(\x05\x12\x11\n\ttruncated\x18\x06 \x01(\x08\x12\x1a\n\x12\x63overing_run_count\x18\x07 \x01(\x05\x12\x15\n\rcovered_count\x18\x08 \x01(\x05\x12\x13\n\x0b\x62y_due_time\x18\t \x01(\x08\x12\x0f\n\x07\x62locked\x18\n \x01(\x08\x12\x12\n\nblocked_by\x18\x0b \x01(\t\"5\n\x13GetChildGridRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"\xcb\x02\n\x14GetChildGridResponse\x12\x37\n\x07\x63olumns\x18\x01 \x03(\x0b\x32&.tocsin.v1.GetChildGridResponse.Column\x12\x31\n\x04rows\x18\x02 \x03(\x0b\x32#.tocsin.v1.GetChildGridResponse.Row\x12\x15\n\romitted_count\x18\x03 \x01(\x05\x1a?\n\x06\x43olumn\x12\x0b\n\x03run\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x1a%\n\x04\x43\x65ll\x12\r\n\x05state\x18\x01 \x01(\t\x12\x0e\n\x06stored\x18\x02 \x01(\x08\x1aH\n\x03Row\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x33\n\x05\x63\x65lls\x18\x02 \x03(\x0b\x32$.tocsin.v1.GetChildGridResponse.Cell2\xb0\x04\n\x0fOverviewService\x12L\n\x0bGetOverview\x12\x1d.tocsin.v1.GetOverviewRequest\x1a\x1e.tocsin.v1.GetOverviewResponse\x12L\n\x0bGetForecast\x12\x1d.tocsin.v1.GetForecastRequest\x1a\x1e.tocsin.v1.GetForecastResponse\x12I\n\nSearchJobs\x12\x1c.tocsin.v1.SearchJobsRequest\x1a\x1d.tocsin.v1.SearchJobsResponse\x12L\n\x0bGetTimeline\x12\x1d.tocsin.v1.GetTimelineRequest\x1a\x1e.tocsin.v1.GetTimelineResponse\x12L\n\x0bGetJobGraph\x12\x1d.tocsin.v1.GetJobGraphRequest\x1a\x1e.tocsin.v1.GetJobGraphResponse\x12I\n\nGetJobGrid\x12\x1c.tocsin.v1.GetJobGridRequest\x1a\x1d.tocsin.v1.GetJobGridResponse\x12O\n\x0cGetChildGrid\x12\x1e.tocsin.v1.GetChildGridRequest\x1a\x1f.tocsin.v1.GetChildGridResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,69 +39,69 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._loaded_options = None
   _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._serialized_options = b'8\001'
   _globals['_RUNSUMMARY']._serialized_start=147
-  _globals['_RUNSUMMARY']._serialized_end=329
-  _globals['_GETOVERVIEWREQUEST']._serialized_start=331
-  _globals['_GETOVERVIEWREQUEST']._serialized_end=385
-  _globals['_GETOVERVIEWRESPONSE']._serialized_start=388
-  _globals['_GETOVERVIEWRESPONSE']._serialized_end=1527
-  _globals['_GETOVERVIEWRESPONSE_FAILUREGROUP']._serialized_start=1028
-  _globals['_GETOVERVIEWRESPONSE_FAILUREGROUP']._serialized_end=1118
-  _globals['_GETOVERVIEWRESPONSE_HOUR']._serialized_start=1121
-  _globals['_GETOVERVIEWRESPONSE_HOUR']._serialized_end=1370
-  _globals['_GETOVERVIEWRESPONSE_NAMESPACEJOBSENTRY']._serialized_start=1372
-  _globals['_GETOVERVIEWRESPONSE_NAMESPACEJOBSENTRY']._serialized_end=1424
-  _globals['_GETOVERVIEWRESPONSE_QUEUEJOBSENTRY']._serialized_start=1426
-  _globals['_GETOVERVIEWRESPONSE_QUEUEJOBSENTRY']._serialized_end=1474
-  _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._serialized_start=1476
-  _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._serialized_end=1527
-  _globals['_GETFORECASTREQUEST']._serialized_start=1529
-  _globals['_GETFORECASTREQUEST']._serialized_end=1583
-  _globals['_GETFORECASTRESPONSE']._serialized_start=1586
-  _globals['_GETFORECASTRESPONSE']._serialized_end=1940
-  _globals['_GETFORECASTRESPONSE_LOAD']._serialized_start=1825
-  _globals['_GETFORECASTRESPONSE_LOAD']._serialized_end=1862
-  _globals['_GETFORECASTRESPONSE_PEAK']._serialized_start=1864
-  _globals['_GETFORECASTRESPONSE_PEAK']._serialized_end=1940
-  _globals['_SEARCHJOBSREQUEST']._serialized_start=1943
-  _globals['_SEARCHJOBSREQUEST']._serialized_end=2083
-  _globals['_SEARCHJOBSRESPONSE']._serialized_start=2086
-  _globals['_SEARCHJOBSRESPONSE']._serialized_end=2296
-  _globals['_SEARCHJOBSRESPONSE_MATCH']._serialized_start=2187
-  _globals['_SEARCHJOBSRESPONSE_MATCH']._serialized_end=2296
-  _globals['_GETTIMELINEREQUEST']._serialized_start=2298
-  _globals['_GETTIMELINEREQUEST']._serialized_end=2418
-  _globals['_GETTIMELINERESPONSE']._serialized_start=2421
-  _globals['_GETTIMELINERESPONSE']._serialized_end=2643
-  _globals['_GETTIMELINERESPONSE_ENTRY']._serialized_start=2520
-  _globals['_GETTIMELINERESPONSE_ENTRY']._serialized_end=2643
-  _globals['_GETJOBGRAPHREQUEST']._serialized_start=2646
-  _globals['_GETJOBGRAPHREQUEST']._serialized_end=2778
-  _globals['_GETJOBGRAPHRESPONSE']._serialized_start=2780
-  _globals['_GETJOBGRAPHRESPONSE']._serialized_end=2837
-  _globals['_JOBGRAPH']._serialized_start=2840
-  _globals['_JOBGRAPH']._serialized_end=3040
-  _globals['_GRAPHNODE']._serialized_start=3043
-  _globals['_GRAPHNODE']._serialized_end=3383
-  _globals['_GETJOBGRIDREQUEST']._serialized_start=3386
-  _globals['_GETJOBGRIDREQUEST']._serialized_end=3602
-  _globals['_GETJOBGRIDRESPONSE']._serialized_start=3604
-  _globals['_GETJOBGRIDRESPONSE']._serialized_end=3683
-  _globals['_JOBGRID']._serialized_start=3686
-  _globals['_JOBGRID']._serialized_end=3886
-  _globals['_GRIDROW']._serialized_start=3888
-  _globals['_GRIDROW']._serialized_end=3980
-  _globals['_GRIDCELL']._serialized_start=3983
-  _globals['_GRIDCELL']._serialized_end=4231
-  _globals['_GETCHILDGRIDREQUEST']._serialized_start=4233
-  _globals['_GETCHILDGRIDREQUEST']._serialized_end=4286
-  _globals['_GETCHILDGRIDRESPONSE']._serialized_start=4289
-  _globals['_GETCHILDGRIDRESPONSE']._serialized_end=4620
-  _globals['_GETCHILDGRIDRESPONSE_COLUMN']._serialized_start=4444
-  _globals['_GETCHILDGRIDRESPONSE_COLUMN']._serialized_end=4507
-  _globals['_GETCHILDGRIDRESPONSE_CELL']._serialized_start=4509
-  _globals['_GETCHILDGRIDRESPONSE_CELL']._serialized_end=4546
-  _globals['_GETCHILDGRIDRESPONSE_ROW']._serialized_start=4548
-  _globals['_GETCHILDGRIDRESPONSE_ROW']._serialized_end=4620
-  _globals['_OVERVIEWSERVICE']._serialized_start=4623
-  _globals['_OVERVIEWSERVICE']._serialized_end=5183
+  _globals['_RUNSUMMARY']._serialized_end=346
+  _globals['_GETOVERVIEWREQUEST']._serialized_start=348
+  _globals['_GETOVERVIEWREQUEST']._serialized_end=402
+  _globals['_GETOVERVIEWRESPONSE']._serialized_start=405
+  _globals['_GETOVERVIEWRESPONSE']._serialized_end=1544
+  _globals['_GETOVERVIEWRESPONSE_FAILUREGROUP']._serialized_start=1045
+  _globals['_GETOVERVIEWRESPONSE_FAILUREGROUP']._serialized_end=1135
+  _globals['_GETOVERVIEWRESPONSE_HOUR']._serialized_start=1138
+  _globals['_GETOVERVIEWRESPONSE_HOUR']._serialized_end=1387
+  _globals['_GETOVERVIEWRESPONSE_NAMESPACEJOBSENTRY']._serialized_start=1389
+  _globals['_GETOVERVIEWRESPONSE_NAMESPACEJOBSENTRY']._serialized_end=1441
+  _globals['_GETOVERVIEWRESPONSE_QUEUEJOBSENTRY']._serialized_start=1443
+  _globals['_GETOVERVIEWRESPONSE_QUEUEJOBSENTRY']._serialized_end=1491
+  _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._serialized_start=1493
+  _globals['_GETOVERVIEWRESPONSE_QUEUEWAITINGENTRY']._serialized_end=1544
+  _globals['_GETFORECASTREQUEST']._serialized_start=1546
+  _globals['_GETFORECASTREQUEST']._serialized_end=1600
+  _globals['_GETFORECASTRESPONSE']._serialized_start=1603
+  _globals['_GETFORECASTRESPONSE']._serialized_end=1957
+  _globals['_GETFORECASTRESPONSE_LOAD']._serialized_start=1842
+  _globals['_GETFORECASTRESPONSE_LOAD']._serialized_end=1879
+  _globals['_GETFORECASTRESPONSE_PEAK']._serialized_start=1881
+  _globals['_GETFORECASTRESPONSE_PEAK']._serialized_end=1957
+  _globals['_SEARCHJOBSREQUEST']._serialized_start=1960
+  _globals['_SEARCHJOBSREQUEST']._serialized_end=2100
+  _globals['_SEARCHJOBSRESPONSE']._serialized_start=2103
+  _globals['_SEARCHJOBSRESPONSE']._serialized_end=2313
+  _globals['_SEARCHJOBSRESPONSE_MATCH']._serialized_start=2204
+  _globals['_SEARCHJOBSRESPONSE_MATCH']._serialized_end=2313
+  _globals['_GETTIMELINEREQUEST']._serialized_start=2315
+  _globals['_GETTIMELINEREQUEST']._serialized_end=2435
+  _globals['_GETTIMELINERESPONSE']._serialized_start=2438
+  _globals['_GETTIMELINERESPONSE']._serialized_end=2660
+  _globals['_GETTIMELINERESPONSE_ENTRY']._serialized_start=2537
+  _globals['_GETTIMELINERESPONSE_ENTRY']._serialized_end=2660
+  _globals['_GETJOBGRAPHREQUEST']._serialized_start=2663
+  _globals['_GETJOBGRAPHREQUEST']._serialized_end=2795
+  _globals['_GETJOBGRAPHRESPONSE']._serialized_start=2797
+  _globals['_GETJOBGRAPHRESPONSE']._serialized_end=2854
+  _globals['_JOBGRAPH']._serialized_start=2857
+  _globals['_JOBGRAPH']._serialized_end=3057
+  _globals['_GRAPHNODE']._serialized_start=3060
+  _globals['_GRAPHNODE']._serialized_end=3437
+  _globals['_GETJOBGRIDREQUEST']._serialized_start=3440
+  _globals['_GETJOBGRIDREQUEST']._serialized_end=3656
+  _globals['_GETJOBGRIDRESPONSE']._serialized_start=3658
+  _globals['_GETJOBGRIDRESPONSE']._serialized_end=3737
+  _globals['_JOBGRID']._serialized_start=3740
+  _globals['_JOBGRID']._serialized_end=3940
+  _globals['_GRIDROW']._serialized_start=3942
+  _globals['_GRIDROW']._serialized_end=4034
+  _globals['_GRIDCELL']._serialized_start=4037
+  _globals['_GRIDCELL']._serialized_end=4285
+  _globals['_GETCHILDGRIDREQUEST']._serialized_start=4287
+  _globals['_GETCHILDGRIDREQUEST']._serialized_end=4340
+  _globals['_GETCHILDGRIDRESPONSE']._serialized_start=4343
+  _globals['_GETCHILDGRIDRESPONSE']._serialized_end=4674
+  _globals['_GETCHILDGRIDRESPONSE_COLUMN']._serialized_start=4498
+  _globals['_GETCHILDGRIDRESPONSE_COLUMN']._serialized_end=4561
+  _globals['_GETCHILDGRIDRESPONSE_CELL']._serialized_start=4563
+  _globals['_GETCHILDGRIDRESPONSE_CELL']._serialized_end=4600
+  _globals['_GETCHILDGRIDRESPONSE_ROW']._serialized_start=4602
+  _globals['_GETCHILDGRIDRESPONSE_ROW']._serialized_end=4674
+  _globals['_OVERVIEWSERVICE']._serialized_start=4677
+  _globals['_OVERVIEWSERVICE']._serialized_end=5237
 # @@protoc_insertion_point(module_scope)

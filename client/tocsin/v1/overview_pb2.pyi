@@ -34,6 +34,7 @@ class RunSummary(_message.Message):
     LATENESS_FIELD_NUMBER: _builtins.int
     LATE_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The run's full name."""
     state: _run_pb2.RunState.ValueType
@@ -42,6 +43,8 @@ class RunSummary(_message.Message):
     """`lateness` exceeds both the job's misfire grace and one second, or the run is a misfire."""
     queue: _builtins.str
     """The run's queue."""
+    partial: _builtins.bool
+    """Its trigger chose only some parts or hosts."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The nominal time plus jitter, or the time of the trigger."""
@@ -59,10 +62,11 @@ class RunSummary(_message.Message):
         lateness: _duration_pb2.Duration | None = ...,
         late: _builtins.bool = ...,
         queue: _builtins.str = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["due_time", b"due_time", "lateness", b"lateness"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_time", b"due_time", "late", b"late", "lateness", b"lateness", "name", b"name", "queue", b"queue", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_time", b"due_time", "late", b"late", "lateness", b"lateness", "name", b"name", "partial", b"partial", "queue", b"queue", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -789,6 +793,8 @@ class GraphNode(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     OMITTED_COUNT_FIELD_NUMBER: _builtins.int
+    BLOCKED_FIELD_NUMBER: _builtins.int
+    BLOCKED_BY_FIELD_NUMBER: _builtins.int
     MERGED_RUN_COUNT_FIELD_NUMBER: _builtins.int
     MERGED_TIME_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
@@ -814,6 +820,10 @@ class GraphNode(_message.Message):
     """
     omitted_count: _builtins.int
     """Its direct upstream or downstream jobs that `max_jobs` left out."""
+    blocked: _builtins.bool
+    """It waits, however indirectly, for a failure or another cause that someone must remove."""
+    blocked_by: _builtins.str
+    """The failed or cancelled run that is the root cause, if the caller may view it."""
     merged_run_count: _builtins.int
     """The number of runs for the matching times that each cover several nominal times."""
     merged_time_count: _builtins.int
@@ -850,12 +860,14 @@ class GraphNode(_message.Message):
         run: _builtins.str = ...,
         reason: _builtins.str = ...,
         omitted_count: _builtins.int = ...,
+        blocked: _builtins.bool = ...,
+        blocked_by: _builtins.str = ...,
         merged_run_count: _builtins.int = ...,
         merged_time_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "count", b"count", "from_time", b"from_time", "job", b"job", "level", b"level", "merged_run_count", b"merged_run_count", "merged_time_count", b"merged_time_count", "needs", b"needs", "omitted_count", b"omitted_count", "reason", b"reason", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "to_time", b"to_time", "truncated", b"truncated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "from_time", b"from_time", "job", b"job", "level", b"level", "merged_run_count", b"merged_run_count", "merged_time_count", b"merged_time_count", "needs", b"needs", "omitted_count", b"omitted_count", "reason", b"reason", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "to_time", b"to_time", "truncated", b"truncated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,7 +19,8 @@ from tocsin_node.core.rules import needs as rules
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
-from tocsin_node.planning.needs import Judge, Question
+from tocsin_node.planning.causes import Causes, within_namespace
+from tocsin_node.planning.needs import Gap, Judge, Question
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -88,17 +89,17 @@ class Needs(LeaderLoop):
 
     async def _pass(self) -> None:
         clock = self._replica.clock
-        time_slice, judge = TimeSlice(clock), Judge(self._replica.state)
+        time_slice, causes = TimeSlice(clock), Causes(self._replica.state)
         if self._inherited is not None:
             await time_slice.run(map(self._inherit, self._inherited))
             self._inherited = None
         began_ms = clock.elapsed_ms()
-        await time_slice.run(self._follow_upstream(judge))
+        await time_slice.run(self._follow_upstream(causes.judge))
         spent_ms = clock.elapsed_ms() - began_ms
         await time_slice.run(self._follow_timeouts())
         step = _Step()
         try:
-            await time_slice.run(self._check_runs(judge, step))
+            await time_slice.run(self._check_runs(causes, step))
             if step.runs:
                 await self._replica.execute_many(step.commands(), reserved=True)
         finally:
@@ -147,8 +148,8 @@ class Needs(LeaderLoop):
                 heapq.heappush(self._timeouts, (time_ms, name))
                 yield
 
-    def _check_runs(self, judge: Judge, step: _Step) -> Iterator[None]:
-        state = self._replica.state
+    def _check_runs(self, causes: Causes, step: _Step) -> Iterator[None]:
+        state, judge = self._replica.state, causes.judge
         for name in list(self._to_check):
             if len(step.runs) >= STEP_RUNS or len(step.released) >= STEP_GROUPS:
                 return
@@ -162,7 +163,8 @@ class Needs(LeaderLoop):
                     times = tuple(answer.times for answer in answers)
                     step.released[state.index, times].append(name)
                 elif failures or timeout_ms <= self._replica.clock.now_ms():
-                    step.failed.append(FailUnmet(name, state.index, judge.describe(gap)))
+                    cause = _cause(causes, run, gap, is_timeout=not failures)
+                    step.failed.append(FailUnmet(name, state.index, cause))
                 else:
                     step.runs.pop()
                     self._park(name, timeout_ms, [each.question for each in answers if each.gaps])
@@ -183,6 +185,14 @@ class Needs(LeaderLoop):
                 del groups[question]
             if not groups:
                 del self._groups[question.need.job]
+
+
+def _cause(causes: Causes, run: Run, gap: Gap, *, is_timeout: bool) -> str:
+    """Describes the unmet need that fails a run, with its root cause if it has one."""
+    blockage = causes.of_run(run, within_namespace(run))
+    if blockage is not None and (is_timeout or blockage.first == gap):
+        return causes.describe(blockage)
+    return causes.judge.describe(gap)
 
 
 class _Step:

@@ -12,6 +12,7 @@ from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import needs as rules
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
+from tocsin_node.planning.causes import is_waiting
 from tocsin_node.planning.needs import Judge
 from tocsin_node.schedule import Exclusion, exclusion_of
 
@@ -119,17 +120,19 @@ def unmet_because_of(
     while queue:
         cause = queue.pop(0)
         for job in filter(may_run, sorted(state.needed_by.get(cause.job, ()))):
-            for name in list(state.failed.get(job, ())):
+            waiting = (run.name for run in rules.waiting_runs(state, job))
+            for name in [*state.failed.get(job, ()), *waiting]:
                 run = state.runs.get(name)
                 if run is not None and name not in seen and _needs(judge, run, cause):
                     seen.add(name)
                     queue.append(run)
-                    yield name
+                    yield name if rules.unmet_cause(run) else ""
                 yield ""
 
 
 def _needs(judge: Judge, run: Run, cause: Run) -> bool:
-    if not rules.unmet_cause(run) or cause.covers_to_ms is None or cause.covers_from_ms is None:
+    is_blocked = is_waiting(run) or rules.unmet_cause(run)
+    if not is_blocked or cause.covers_to_ms is None or cause.covers_from_ms is None:
         return False
     return any(
         answer.times.job == cause.job

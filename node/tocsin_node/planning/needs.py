@@ -1,4 +1,4 @@
-"""Decides whether the needs of a run are met, and explains what it waits for.
+"""Decides whether the needs of a run are met, and which upstream times are not.
 
 It reads the upstream job's ledger range by range, so a window of a million times that all succeeded
 costs as little as one. Only times with a result of their own are looked at one by one.
@@ -17,6 +17,7 @@ from tocsin_node.core.command import NeededTimes
 from tocsin_node.core.model import (
     SCHEDULED_CAUSES,
     SECOND_MS,
+    Cause,
     Job,
     Need,
     OnExcluded,
@@ -24,20 +25,17 @@ from tocsin_node.core.model import (
     Range,
     Run,
     RunState,
-    namespace_of,
     utc_text,
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.calendars import EXCLUDED
-from tocsin_node.core.rules.needs import unmet_cause
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.schedule import exclusion_of
 
 COUNTED_MAX = 2_000  # times of a window, for "23 of 24 done"
-FOLLOWED_MAX = 8  # failed runs in a chain, to find the one to retry
 EXCLUDED_MAX = 2_000  # times of a skipped range that are tested against the calendars
 
 
@@ -51,6 +49,7 @@ class Why(enum.IntEnum):
     UNKNOWN = enum.auto()
     SKIPPED = enum.auto()
     PAUSED = enum.auto()
+    BLOCKED = enum.auto()  # by a cause that the reader may not see; only causes.py uses it
     UNFINISHED = enum.auto()
     NOT_DUE = enum.auto()
 
@@ -88,6 +87,13 @@ class Gap:
     def needs_repair(self) -> bool:
         return self.why < Why.UNFINISHED
 
+    @property
+    def is_failure(self) -> bool:
+        return self.why <= Why.CANCELLED
+
+    def order(self) -> tuple[Why, int, str]:
+        return self.why, self.time_ms, self.job
+
 
 @dataclass(frozen=True, slots=True)
 class Answer:
@@ -97,8 +103,7 @@ class Answer:
 
     @property
     def is_final_failure(self) -> bool:
-        failed = (Why.FAILED, Why.CANCELLED)
-        return self.question.need.fail_fast and any(gap.why in failed for gap in self.gaps)
+        return self.question.need.fail_fast and any(gap.is_failure for gap in self.gaps)
 
 
 def questions(state: State, run: Run) -> list[Question]:
@@ -151,10 +156,10 @@ class Judge:
 
     def first_cause(self, answers: list[Answer]) -> Gap | None:
         gaps = chain.from_iterable(answer.gaps for answer in answers)
-        return min(gaps, key=lambda gap: (gap.why, gap.time_ms, gap.job), default=None)
+        return min(gaps, key=Gap.order, default=None)
 
     def describe(self, gap: Gap) -> str:
-        at = f"{gap.job} at {_time_text(gap.time_ms)}"
+        at = f"{gap.job} at {time_text(gap.time_ms)}"
         return {
             Why.FAILED: f"{at} failed",
             Why.CANCELLED: f"{at} was cancelled",
@@ -163,60 +168,25 @@ class Judge:
             Why.UNKNOWN: f"the result of {at} is no longer known",
             Why.SKIPPED: f"{at} {_SKIPPED_FOR.get(gap.reason, 'was skipped')}",
             Why.PAUSED: f"{at} has not run, because that job is paused",
+            Why.BLOCKED: f"{at} is blocked",
             Why.UNFINISHED: f"{at} has not finished",
             Why.NOT_DUE: f"{at} is not due yet",
         }[gap.why]
 
-    def repair(self, gap: Gap, run: Run) -> str:
-        """The command that closes a gap; "" if waiting is enough."""
-        first, last = _time_text(gap.time_ms), _time_text(gap.last_ms or gap.time_ms)
-        backfill = f"tocsin job backfill {gap.job} --from {first} --to {last}"
-        override = f"tocsin run retry {run.name} --ignore-needs"
-        if gap.why in (Why.FAILED, Why.CANCELLED):
-            if name := self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun):
-                first_name = self._first_failure(name, namespace_of(run.job))
-                return f"tocsin run retry {first_name}" + " --downstream" * (first_name != name)
-            return f"{backfill} --again" + (" --downstream" if run.origin.rerun else "")
-        return {
-            Why.DELETED: override,
-            Why.UNSCHEDULED: override,
-            Why.UNKNOWN: override,
-            Why.SKIPPED: backfill,
-            Why.PAUSED: f"tocsin job resume {gap.job}",
-        }.get(gap.why, "")
+    def run_of(self, gap: Gap, rerun: int) -> Run | None:
+        """The stored run that decides the time of a gap from one of this state's answers."""
+        return self._upstream[gap.job].run_at(gap.time_ms, rerun)
 
-    def _first_failure(self, name: str, namespace: str) -> str:
-        """Follows a run that failed for its needs to the failed run that it needs.
-
-        It stays in the waiting run's namespace, because the reader may not see any other.
-        """
-        for _ in range(FOLLOWED_MAX):
-            run = self._state.runs[name]
-            gap = self.first_cause(self.of_run(run)) if unmet_cause(run) else None
-            if gap is None or gap.why > Why.CANCELLED:
-                break
-            cause = self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun)
-            if not cause or namespace_of(cause) != namespace:
-                break
-            name = cause
-        return name
-
-    def explain(self, run: Run) -> str:
-        answers = self.of_run(run)
-        if (gap := self.first_cause(answers)) is None:
-            return "its needs are met, and it is about to be released"
-        text = self.describe(gap)
-        if repair := self.repair(gap, run):
-            text += f"; run: {repair}"
+    def progress(self, answers: list[Answer]) -> tuple[int, int]:
+        """How many of the needed times are met, and how many there are; zeros if not known."""
         counts = [
             self._upstream[answer.times.job].progress(answer)
             for answer in answers
             if answer.times.job in self._upstream
         ]
-        done, total = sum(each[0] for each in counts), sum(each[1] for each in counts)
-        is_exact = len(counts) == len(answers) and all(each[1] < COUNTED_MAX for each in counts)
-        progress = f"{done} of {total} done; " if is_exact and total else ""
-        return f"waits for its needs: {progress}{text}"
+        if len(counts) < len(answers) or any(each[1] >= COUNTED_MAX for each in counts):
+            return 0, 0
+        return sum(each[0] for each in counts), sum(each[1] for each in counts)
 
 
 class _Upstream:
@@ -333,13 +303,16 @@ class _Upstream:
             return Why.UNKNOWN
         return None if result is RunState.SUCCEEDED else _OF_STATE.get(result, Why.UNFINISHED)
 
-    def to_retry(self, time_ms: int, rerun: int) -> str:
-        """The run whose retry would repair a time, if it is still stored."""
+    def run_at(self, time_ms: int, rerun: int) -> Run | None:
+        """The unsuccessful run of a time, if it is still stored. An unfinished one comes first."""
         runs = [
             r for r in self._runs if (r.covers_from_ms or 0) <= time_ms <= (r.covers_to_ms or 0)
         ]
-        best = max(runs, key=lambda run: (run.origin.rerun == rerun, run.end_index), default=None)
-        return "" if best is None else best.name
+        return max(
+            runs,
+            key=lambda run: (run.origin.rerun == rerun, not run.end_index, run.end_index),
+            default=None,
+        )
 
     def progress(self, answer: Answer) -> tuple[int, int]:
         """How many times of a window are met, and how many it has, up to `COUNTED_MAX`."""
@@ -353,6 +326,8 @@ class _Upstream:
             start_ms = max(after_ms, job.next_time_ms - 1)
             times = chain(times, windows.timetable(job).between(start_ms, question.until_ms))
         every = set(islice(times, COUNTED_MAX + len(results)))
+        if after_ms < job.anchor_time_ms:
+            every.update(self._backfilled(after_ms, min(question.until_ms, job.anchor_time_ms)))
         unmet = {gap.time_ms for gap in answer.gaps}
         for gap in (gap for gap in answer.gaps if gap.last_ms):
             unmet.update(
@@ -360,6 +335,13 @@ class _Upstream:
             )
         return len(every - unmet), len(every)
 
+    def _backfilled(self, after_ms: int, until_ms: int) -> Iterator[int]:
+        """The times of a period that have a stored backfill run."""
+        state = self._state
+        for run in map(state.runs.__getitem__, state.runs_by_job.get(self._job.name, ())):
+            if run.cause is Cause.BACKFILL and after_ms < (run.nominal_time_ms or 0) <= until_ms:
+                yield run.nominal_time_ms or 0
 
-def _time_text(time_ms: int) -> str:
+
+def time_text(time_ms: int) -> str:
     return utc_text(time_ms).replace(".000Z", "Z")

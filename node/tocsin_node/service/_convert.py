@@ -42,6 +42,7 @@ from tocsin_node.core.rules import children
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
+from tocsin_node.core.store.runs import last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service._exclusions import note_of
 
@@ -113,14 +114,6 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         state.pending.get(stored.name, ())
     )
     return proto
-
-
-def last_finished(state: State, name: str) -> Run | None:
-    own = state.run_indexes.get(name)
-    if own is None:
-        return None
-    newest = [state.runs[next(reversed(names))] for names in (own.failed, own.done) if names]
-    return max(newest, key=lambda run: run.end_index, default=None)
 
 
 def _plan_alert(proto: job_pb2.Job, failure: PlanFailure) -> None:

@@ -40,8 +40,8 @@ from tocsin_node.core.model import (
     ScopeLimits,
     namespace_of,
 )
+from tocsin_node.core.store.runs import last_finished
 from tocsin_node.core.store.state import State
-from tocsin_node.service._convert import last_finished
 
 LABEL = "label."
 PARAM = "param."

@@ -32,6 +32,7 @@ from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.rules import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.planning.causes import Sees
 from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert, status
@@ -122,7 +123,11 @@ class RunService:
         run = self._replica.state.runs.get(name)
         if run is None:
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
-        response = run_pb2.GetRunResponse(run=self._shown(run))
+        sees = context.caller.sees
+        response = run_pb2.GetRunResponse(run=self._shown(run, sees))
+        blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
+        if blockage is not None and blockage.is_named:
+            response.run.blocked_by = blockage.run
         if request.with_payload:
             response.run.payload = self._replica.state.payload_of(run)
         return response
@@ -437,9 +442,9 @@ class RunService:
         if not stale_ok:
             await self._replica.engine.read_barrier(timeout=context.timeout_s())
 
-    def _shown(self, run: Run) -> run_pb2.Run:
+    def _shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
         """Converts a run, adding its wait reason and progress from the leader's memory."""
-        waits_for = self._dispatcher.explain(run) if run.state in _WAITING else ""
+        waits_for = self._dispatcher.explain(run, sees) if run.state in _WAITING else ""
         progress = 0.0
         if run.state is RunState.LEASED:
             progress = self._dispatcher.progress.get(run.name, 0.0)

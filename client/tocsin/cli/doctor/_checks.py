@@ -287,7 +287,7 @@ def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Fin
 
 
 def _stalled(group: StallGroup) -> str:
-    parts = [group.stall.message]
+    parts = [group.stall.message + (f" (run {run})" if (run := group.stall.blocked_by) else "")]
     if group.stall.run_count:
         parts.append(f"{group.stall.run_count} waiting")
     if group.jobs:

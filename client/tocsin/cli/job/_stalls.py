@@ -16,6 +16,8 @@ NAMES_SHOWN = 3
 def fields(job: Job) -> Iterator[tuple[str, str]]:
     for stall in job.stalls:
         yield "blocked", _described(stall)
+        if stall.blocked_by:
+            yield "blocked by", stall.blocked_by
         yield "fix", stall.fix
 
 

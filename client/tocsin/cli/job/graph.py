@@ -76,7 +76,7 @@ def _print(found: JobGraph) -> None:
 
 
 def _state(node: GraphNode) -> str:
-    word = _WORDS.get(node.state, node.state).replace("_", " ")
+    word = "blocked" if node.blocked else _WORDS.get(node.state, node.state).replace("_", " ")
     notes = [f"{node.succeeded_count} of {node.count} done"] if node.count > 1 else []
     if node.merged_run_count:
         notes.append(covering(node.merged_run_count, node.merged_time_count))
@@ -103,6 +103,8 @@ def _notes(node: GraphNode) -> list[str]:
     notes = []
     if node.reason or (node.run and node.state in ("failed", "cancelled")):
         notes.append(f"{node.run}: {node.reason or node.state}")
+    elif node.blocked_by:
+        notes.append(f"{node.job}: blocked by {node.blocked_by}")
     if node.truncated:
         notes.append(f"{node.job}: only its first {node.count} times were examined")
     if node.omitted_count:

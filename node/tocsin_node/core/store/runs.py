@@ -331,3 +331,12 @@ LEAVE = {
     RunState.CANCELLED: _leave_done,
     RunState.FAILED: _leave_failed,
 }
+
+
+def last_finished(state: State, name: str) -> Run | None:
+    """The stored run of a job that ended last."""
+    own = state.run_indexes.get(name)
+    if own is None:
+        return None
+    newest = [state.runs[next(reversed(names))] for names in (own.failed, own.done) if names]
+    return max(newest, key=lambda run: run.end_index, default=None)

@@ -30,6 +30,7 @@ from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
 from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo, extra_bytes
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
+from tocsin_node.planning.causes import Causes, Sees, within_namespace
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
@@ -70,6 +71,7 @@ class Dispatcher(LeaderLoop):
         # Runs that existed when this term began and have yet to be loaded; None once all are.
         self._inherited: Iterator[str] | None = None
         self.upcoming: Callable[[], int] = lambda: 0  # counts due jobs that have yet to fire
+        self._causes: Causes | None = None  # shared by explanations until the state changes
         self.begun_ms = 0  # start of this term, on the monotonic clock
         replica.subscribe(self._on_changes)
 
@@ -99,12 +101,21 @@ class Dispatcher(LeaderLoop):
         is_not_for_workers = stored is not None and (stored.awaits_needs or stored.is_parent)
         return self._placement.place_of(run) is not NOWHERE or is_not_for_workers
 
-    def explain(self, run: Run) -> str:
-        """Explains to a user why a run waits; "" if it does not, or if only the leader knows."""
+    def causes(self) -> Causes:
+        if self._causes is None or self._causes.state is not self._replica.state:
+            self._causes = Causes(self._replica.state)
+        return self._causes
+
+    def explain(self, run: Run, sees: Sees | None = None) -> str:
+        """Explains to a user why a run waits; "" if it does not, or if only the leader knows.
+
+        Args:
+            sees: The jobs whose needs it may follow. Default: those of the run's namespace.
+        """
         if run.state is RunState.LEASED or run.state in FINAL_STATES:
             return ""
-        state = self._replica.state
-        why = explain.from_state(state, run, self._replica.clock.now_ms())
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        why = explain.from_state(self.causes(), run, now_ms, sees or within_namespace(run))
         if why or not self.started:
             return why
         spec, blocked = state.template_of(run), self._placement.place_of(run.name) is BLOCKED
@@ -127,6 +138,7 @@ class Dispatcher(LeaderLoop):
         self.holders.clear()
 
     def _on_changes(self, changes: Changes) -> None:
+        self._causes = None
         if self._loop is None:
             return
         placement = self._placement

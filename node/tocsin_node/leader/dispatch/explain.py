@@ -9,14 +9,14 @@ from tocsin_node.core.model import JobSpec, Run, RunState
 from tocsin_node.core.rules import holds, limits, parents
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.access import missing_grant
-from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
 from tocsin_node.leader.dispatch.sessions import Session
-from tocsin_node.planning.needs import Judge
+from tocsin_node.planning.causes import Causes, Sees
 
 
-def from_state(state: State, run: Run, now_ms: int) -> str:
+def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     """The reason that any node can give for a waiting run; "" if only the leader knows."""
+    state = causes.state
     if state.jobs[run.job].deleted:
         return "its job was deleted, and it is about to be cancelled"
     if state.moves.halts(run.name):
@@ -24,7 +24,7 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     if holds.is_held(state, run):
         return holds.reason(state, run.job)
     if run.awaits_needs and run.ready_time_ms <= now_ms:
-        return Judge(state).explain(run)
+        return causes.explain(run, sees)
     if run.ready_time_ms > now_ms:
         if run.state is RunState.RETRY_WAIT:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import FINAL_STATES, Job, Run, utc_name
+from tocsin_node.core.model import FINAL_STATES, Job, JobSpec, Run, utc_name
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.blocked_jobs import WAITING_MAX, after_jobs
+from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.graph import Graph, Member, Span
-from tocsin_node.planning.needs import Judge
 from tocsin_node.planning.states import ORDER, JobStates, TimeState, word
 from tocsin_node.service._convert import put_time
 
@@ -29,6 +30,7 @@ def fill(
     put_time(proto.previous_time, found.previous_ms)
     put_time(proto.next_time, found.next_ms)
     state, most = found.state, min(TIMES_MAX, ALL_TIMES_MAX // len(found.members))
+    causes, nodes = Causes(state), dict[str, pb.GraphNode]()
     for member in found.members.values():
         job, spec = member.job, member.job.template
         node = proto.nodes.add(job=job.name, level=member.level, omitted_count=member.omitted)
@@ -40,16 +42,50 @@ def fill(
         elif member.span is not None:
             yield from _results(state, member, member.span, most, results)
         node.truncated = len(results) > most
-        _summarise(node, state, results[:most], sees)
+        _summarise(node, causes, results[:most], sees)
+        nodes[job.name] = node
+        if node.state == "waiting":
+            yield from _mark_blocked(node, causes, results, sees)
+        elif node.state == "no_run" and member.follows:
+            _inherit_blockage(node, spec, nodes)
+        elif node.state == "failed" and (run := state.runs.get(node.run)) is not None:
+            root = causes.of_run(run, sees)
+            node.blocked_by = root.run if root is not None and root.is_named else ""
         yield
 
 
+def _mark_blocked(
+    node: pb.GraphNode, causes: Causes, results: list[TimeState], sees: Callable[[str], bool]
+) -> Iterator[None]:
+    for each in islice((each for each in results if each.state == "waiting"), WAITING_MAX):
+        run = causes.state.runs.get(each.run.name) if each.run is not None else None
+        if run is not None and (blockage := causes.of_run(run, sees)) is not None:
+            node.blocked, node.run = True, run.name
+            node.blocked_by = blockage.run if blockage.is_named else ""
+            node.reason = node.reason and _reason(causes, run, sees)
+            return
+        yield
+
+
+def _inherit_blockage(node: pb.GraphNode, spec: JobSpec, nodes: dict[str, pb.GraphNode]) -> None:
+    """Marks a job that has no run because a job that it runs after is blocked or has failed."""
+    for name, needs_success in after_jobs(spec).items():
+        above = nodes.get(name)
+        if above is not None and (above.blocked or (needs_success and above.state == "failed")):
+            node.blocked = True
+            node.blocked_by = above.blocked_by or ("" if above.blocked else above.run)
+            return
+
+
 def _summarise(
-    node: pb.GraphNode, state: State, results: list[TimeState], sees: Callable[[str], bool]
+    node: pb.GraphNode, causes: Causes, results: list[TimeState], sees: Callable[[str], bool]
 ) -> None:
     if not results:
         node.state = "no_run"
         return
+    state = causes.state
+    # No job needs an excluded time, so the counts leave it out, as those of a wait reason do.
+    results = [each for each in results if each.state != "excluded"] or results
     worst = min(results, key=lambda each: ORDER.index(each.state))
     counts = Counter(each.state for each in results)
     is_unsure = node.truncated and worst.state in ("succeeded", "excluded")
@@ -71,9 +107,14 @@ def _summarise(
     # An explanation names upstream jobs and their results, so the caller must see all of them.
     if job and all(sees(need.job) for need in (*job.template.needs, *run.template.needs)):
         if word(run) == "waiting":
-            node.reason = Judge(state).explain(run)
+            node.reason = _reason(causes, run, sees)
         elif needs.unmet_cause(run):
             node.reason = run.reason
+
+
+def _reason(causes: Causes, run: Run, sees: Callable[[str], bool]) -> str:
+    blockage = causes.of_run(run, sees)
+    return causes.explain(run, sees) if blockage is None or blockage.is_named else ""
 
 
 def _runs(state: State, job: Job, most: int) -> Iterator[Run]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.model import SECOND_MS, Cause, Run, RunState
+from tocsin_node.core.store.runs import last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
 
@@ -32,7 +33,7 @@ def is_late(run: Run, late_ms: int) -> bool:
 
 def last_failure(state: State, job: str) -> Run | None:
     """The job's last finished run, if it failed."""
-    run = _convert.last_finished(state, job) if job in state.failed else None
+    run = last_finished(state, job) if job in state.failed else None
     return run if run is not None and run.state is RunState.FAILED else None
 
 

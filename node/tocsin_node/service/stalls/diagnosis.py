@@ -6,27 +6,29 @@ affect a job without waiting runs, also return such jobs from `survey.suspects`.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import auto_pause, holds, limits, needs
+from tocsin_node.core.model import Job, JobSpec, RunState, ScopeKind, namespace_of
+from tocsin_node.core.rules import auto_pause, holds, limits
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Session
-from tocsin_node.planning.needs import Judge
+from tocsin_node.planning.blocked_jobs import Blocked, BlockedJobs
+from tocsin_node.planning.causes import Causes
 from tocsin_node.service import _convert
 from tocsin_node.service.stalls import kinds
 from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
-UPSTREAM_MAX = 32  # most upstream jobs examined for one dependency
+_UPSTREAM_KINDS = {
+    kind.name: kind for kind in (kinds.NEEDS_UNMET, kinds.UPSTREAM_FAILED, kinds.UPSTREAM_DELETED)
+}
 
 # The sessions that serve a queue and handler; None on a node that is not the leader.
 Serving = Callable[[str, str], Sequence[Session] | None]
@@ -43,16 +45,15 @@ class Diagnosis:
     """Finds the stalls of jobs. It caches results across jobs, so create one for each response.
 
     Args:
-        sees: Whether the caller may view a job. Upstream jobs that it may not view are skipped.
+        sees: Whether the caller may view a job. No stall names a job that it may not view.
     """
 
     def __init__(
         self, state: State, now_ms: int, serving: Serving, sees: Callable[[str], bool]
     ) -> None:
-        self._state, self._now_ms, self._serving, self._sees = state, now_ms, serving, sees
+        self._state, self._now_ms, self._serving = state, now_ms, serving
         self._unserved: dict[Route, str] = {}
-        self._judge = Judge(state)
-        self._broken: dict[str, Stall | None] = {}
+        self._upstream = BlockedJobs(Causes(state), sees)
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
         """The stalls of a job, or those it would have after an edit to `proposed`."""
@@ -60,8 +61,7 @@ class Diagnosis:
         return [
             *self._of_hold(job),
             *self._of_runs(job, spec),
-            *self._of_upstream(spec),
-            *self._of_needs(job, spec),
+            *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
 
     def show(self, job: Job) -> job_pb2.Job:
@@ -166,54 +166,16 @@ class Diagnosis:
             routes.setdefault(next(iter(routes), current), _Waiting()).count = count
         return routes
 
-    def _of_upstream(self, spec: JobSpec) -> Iterator[Stall]:
-        found = dict[Stall, None]()
-        for name, needs_success in _upstream(spec).items():
-            if not self._sees(name):
-                continue
-            if name not in self._broken:
-                self._broken[name] = self._first_broken(name)
-            stall = self._broken[name]
-            if stall is not None and (
-                needs_success or stall.subject != name or stall.kind is kinds.UPSTREAM_DELETED
-            ):
-                found[stall] = None
-        return iter(found)
 
-    def _of_needs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
-        """Reports a deleted upstream job, or else what blocks the oldest waiting run's needs."""
-        needed = [need.job for need in spec.needs if self._sees(need.job)]
-        if gone := [name for name in needed if self._state.job(name) is None]:
-            yield Stall(kinds.UPSTREAM_DELETED, gone[0], f"upstream job {gone[0]} was deleted")
-        elif needed and (run := next(needs.waiting_runs(self._state, job.name), None)):
-            answers = [each for each in self._judge.of_run(run) if each.times.job in needed]
-            if (gap := self._judge.first_cause(answers)) is not None and gap.needs_repair:
-                message, fix = self._judge.describe(gap), self._judge.repair(gap, run)
-                yield Stall(
-                    kinds.NEEDS_UNMET, gap.job, message, 1, (run.name,), run.due_time_ms, fix
-                )
-
-    def _first_broken(self, name: str) -> Stall | None:
-        """Returns a stall for the nearest failed or deleted job: `name`, or one upstream of it."""
-        queue, seen = deque([(name, True)]), {name}
-        while queue:
-            name, needs_success = queue.popleft()
-            if (job := self._state.job(name)) is None:
-                return Stall(kinds.UPSTREAM_DELETED, name, f"upstream job {name} was deleted")
-            last = _convert.last_finished(self._state, name)
-            if needs_success and last is not None and last.state is RunState.FAILED:
-                message = f"upstream job {name} failed"
-                return Stall(kinds.UPSTREAM_FAILED, name, message, since_ms=last.end_time_ms)
-            for other, needed in () if job.template.schedules else _upstream(job.template).items():
-                if other not in seen and len(seen) < UPSTREAM_MAX and self._sees(other):
-                    seen.add(other)
-                    queue.append((other, needed))
-        return None
-
-
-def _upstream(spec: JobSpec) -> dict[str, bool]:
-    """The jobs that a job depends on, each with whether only its success starts a run."""
-    found: dict[str, bool] = {}
-    for after in spec.after:
-        found[after.job] = found.get(after.job, True) and after.condition is Condition.SUCCESS
-    return found
+def _upstream_stall(blocked: Blocked) -> Stall:
+    kind = _UPSTREAM_KINDS[blocked.kind]
+    return Stall(
+        kind,
+        blocked.subject,
+        blocked.message or kind.summary,
+        len(blocked.runs),
+        blocked.runs[:EXAMPLES],
+        blocked.since_ms,
+        blocked.fix,
+        blocked.failed_run,
+    )

@@ -87,6 +87,7 @@ class Stall:
     runs: tuple[str, ...] = ()
     since_ms: int | None = None
     fix: str = ""  # overrides the kind's `fix`
+    blocked_by: str = ""  # the run that failed
 
     def to_proto(self, job: str) -> job_pb2.Stall:
         proto = job_pb2.Stall(
@@ -96,6 +97,7 @@ class Stall:
             fix=self.fix or self.kind.fix.format(subject=self.subject, job=job),
             run_count=self.run_count,
             runs=self.runs,
+            blocked_by=self.blocked_by,
         )
         put_time(proto.since_time, self.since_ms)
         return proto

@@ -74,7 +74,7 @@ def _waiting_or_paused(state: State, names: SortedNames) -> Iterator[str | None]
 
 
 def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
-    """Yields the jobs that have waiting runs, a pause, or a failed or deleted upstream job.
+    """Yields the jobs that have waiting runs, a pause, or an upstream job that may be broken.
 
     A job may be repeated. None lets the caller yield to the event loop.
     """
@@ -83,7 +83,8 @@ def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
         yield from list(state.needed_by.get(upstream, ())) if not state.job(upstream) else [None]
     seen = _Seen()
     for upstream in list(state.dependants):
-        stack = [upstream] if upstream in state.failed or state.job(upstream) is None else []
+        job = state.job(upstream)
+        stack = [upstream] if job is None or job.template.needs or upstream in state.failed else []
         while stack:
             for name in list(state.dependants.get(stack.pop(), ())):
                 if seen.add(name):
@@ -153,7 +154,7 @@ class StallScan:
 
     def _add(self, job: str, stall: Stall) -> None:
         kind, sees = stall.kind, self._caller.sees
-        named = sees(job) and (not kind.about_job or sees(stall.subject))
+        named = sees(job) and (not (kind.about_job and stall.subject) or sees(stall.subject))
         if not named and kind not in (kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED):
             subject = "" if kind.about_job else stall.subject
             stall = Stall(kind, subject, kind.summary.format(subject=subject), stall.run_count)
@@ -161,7 +162,12 @@ class StallScan:
             return
         group.job_count += 1
         group.stall.run_count += stall.run_count
-        if group.job_count > 1 and "{job}" in kind.fix:
+        if stall.blocked_by:
+            # Keep the longest fix, which also retries the runs that have timed out.
+            is_longer = not group.stall.blocked_by or len(stall.fix) > len(group.stall.fix)
+            group.stall.fix = stall.fix if stall.fix and is_longer else group.stall.fix
+            group.stall.blocked_by = stall.blocked_by
+        elif group.job_count > 1 and "{job}" in kind.fix:
             group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")
         since = group.stall.since_time
         if stall.since_ms and (not since.seconds or stall.since_ms < since.ToMilliseconds()):

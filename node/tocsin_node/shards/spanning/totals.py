@@ -84,7 +84,7 @@ def _stall_group(groups: list[survey.Group]) -> survey.Group:
     if times := [_ms(cause.since_time) for cause in causes if cause.HasField("since_time")]:
         stall.since_time.FromMilliseconds(min(times))
     fix = _FIXES.get(stall.kind, "")
-    if merged.job_count > 1 and "{job}" in fix:
+    if merged.job_count > 1 and "{job}" in fix and not stall.blocked_by:
         stall.fix = fix.format(subject=stall.subject, job="JOB")
     return merged
 

@@ -1,0 +1,155 @@
+"""Follows the needs of a waiting run upstream, to the root cause that blocks it.
+
+A run is blocked if it waits, however indirectly, for something that a person must fix. Every view
+of a blocked run or job gets its cause from here. It reads only the state, so a leader loop can too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from itertools import chain
+
+from tocsin_node.core.model import Run, RunState, namespace_of
+from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.needs import unmet_cause
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.needs import Gap, Judge, Why, time_text
+
+EXAMINED_MAX = 200  # runs whose needs one search reads; a cause beyond them is not found
+
+# Whether the reader may view a job.
+Sees = Callable[[str], bool]
+
+
+@dataclass(frozen=True, slots=True)
+class Blockage:
+    """The root cause of a blocked run, as far as one reader may follow it."""
+
+    gap: Gap  # the upstream time that must be fixed
+    run: str  # its failed or cancelled run; "" if none is stored
+    waiter: Run  # the run that needs this time directly
+    first: Gap  # the blocked run's own need that leads to `gap`
+    has_unmet: bool  # a run in between has failed as `upstream-unmet`, and needs a retry too
+    is_named: bool  # the reader may view the job of `gap`
+
+
+@dataclass(frozen=True, slots=True)
+class _Link:
+    """One step from a run towards its root cause."""
+
+    waiter: Run
+    gap: Gap
+    run: Run | None  # the upstream run for the time of `gap`
+    next: _Link | None  # what blocks that run
+    root: Why
+
+
+def within_namespace(run: Run) -> Sees:
+    """The jobs that every viewer of a run may view."""
+    return lambda job: namespace_of(job) == namespace_of(run.job)
+
+
+def is_waiting(run: Run) -> bool:
+    return run.state is RunState.PENDING and run.awaits_needs
+
+
+class Causes:
+    """Finds root causes in one state, and caches them until its log index changes."""
+
+    def __init__(self, state: State) -> None:
+        self.state, self.judge, self._index = state, Judge(state), state.index
+        self._links: dict[str, _Link | None] = {}  # by run
+        self._left = 0  # how many more runs the current search may examine
+
+    def of_run(self, run: Run, sees: Sees) -> Blockage | None:
+        """What blocks a run that waits for its needs or failed for them; None if nothing does.
+
+        A job's viewers may know which jobs it needs. The result therefore ends at the first job
+        that `sees` rejects.
+        """
+        if self._index != self.state.index:
+            self._index, self._links = self.state.index, {}
+        self._left = EXAMINED_MAX
+        if not (is_waiting(run) or unmet_cause(run)) or (first := self._link(run)) is None:
+            return None
+        link, has_unmet = first, False
+        while link.next is not None and sees(link.gap.job):
+            has_unmet |= link.gap.why is Why.FAILED
+            link = link.next
+        gap = link.gap if link.gap.needs_repair else replace(link.gap, why=Why.BLOCKED)
+        failed = link.run.name if link.run is not None and gap.is_failure else ""
+        own = gap if link is first else first.gap
+        return Blockage(gap, failed, link.waiter, own, has_unmet, sees(gap.job))
+
+    def _link(self, run: Run) -> _Link | None:
+        """The way to a run's most serious cause. Among equal causes, the earliest time wins."""
+        if run.name in self._links or not self._left:
+            return self._links.get(run.name)
+        self._left -= 1
+        best = None
+        gaps = chain.from_iterable(answer.gaps for answer in self.judge.of_run(run))
+        for gap in sorted(gaps, key=Gap.order):
+            link = self._follow(run, gap)
+            if link is not None and (best is None or link.root < best.root):
+                best = link
+            if (best is not None and best.root is Why.FAILED) or not self._left:
+                break
+        if self._left:  # an unfinished search proves nothing
+            self._links[run.name] = best
+        return best
+
+    def _follow(self, waiter: Run, gap: Gap) -> _Link | None:
+        has_run = gap.is_failure or gap.why is Why.UNFINISHED
+        run = self.judge.run_of(gap, waiter.origin.rerun) if has_run else None
+        if run is not None and (is_waiting(run) or unmet_cause(run)):
+            link = self._link(run)
+            # Only the retry of a failed root can restart a run that has failed for its needs.
+            if link is not None and (is_waiting(run) or link.root <= Why.CANCELLED):
+                return _Link(waiter, gap, run, link, link.root)
+        if run is not None and gap.why is Why.UNFINISHED and _is_held(self.state, run):
+            gap = replace(gap, why=Why.PAUSED)
+        return _Link(waiter, gap, run, None, gap.why) if gap.needs_repair else None
+
+    def describe(self, blockage: Blockage) -> str:
+        """Names the run's own need, and the root cause behind it."""
+        root = self.judge.describe(blockage.gap)
+        if blockage.first is blockage.gap:
+            return root
+        first = blockage.first
+        return f"{first.job} at {time_text(first.time_ms)} is blocked, because {root}"
+
+    def fix(self, blockage: Blockage) -> str:
+        """The command that removes a cause; "" if the reader cannot know it."""
+        gap, waiter = blockage.gap, blockage.waiter
+        first, last = time_text(gap.time_ms), time_text(gap.last_ms or gap.time_ms)
+        backfill = f"tocsin job backfill {gap.job} --from {first} --to {last}"
+        override = f"tocsin run retry {waiter.name} --ignore-needs"
+        if blockage.run:
+            return f"tocsin run retry {blockage.run}" + " --downstream" * blockage.has_unmet
+        if gap.is_failure:
+            is_chain = bool(waiter.origin.rerun) or blockage.has_unmet
+            return f"{backfill} --again" + " --downstream" * is_chain
+        return {
+            Why.DELETED: override,
+            Why.UNSCHEDULED: override,
+            Why.UNKNOWN: override,
+            Why.SKIPPED: backfill,
+            Why.PAUSED: f"tocsin job resume {gap.job}",
+        }.get(gap.why, "")
+
+    def explain(self, run: Run, sees: Sees) -> str:
+        """The wait reason of a run that waits for its needs."""
+        answers = self.judge.of_run(run)
+        if (gap := self.judge.first_cause(answers)) is None:
+            return "its needs are met, and it is about to be released"
+        text = self.judge.describe(gap)
+        if (blockage := self.of_run(run, sees)) is not None:
+            fix = self.fix(blockage)
+            text = self.describe(blockage) + (f"; run: {fix}" if fix else "")
+        done, total = self.judge.progress(answers)
+        return "waits for its needs: " + (f"{done} of {total} done; " if total else "") + text
+
+
+def _is_held(state: State, run: Run) -> bool:
+    return run.state is not RunState.LEASED and holds.is_held(state, run)
