@@ -1,33 +1,59 @@
 """What the files in deploy/ make systemd and Kubernetes do when something fails."""
 
 import configparser
+import contextlib
+import http.server
 import os
+import re
+import socket
+import ssl
 import subprocess
+import sys
+import threading
 
 import pytest
 import yaml
 
 from tests.docs.pages import ROOT
+from tocsin_node.security import certs
+from tocsin_node.shards.process import folders
 
 DEPLOY = ROOT / "deploy"
+ROLL = DEPLOY / "kubernetes/roll.sh"
 
-# Three pods, each a file that holds its revision and readiness, under a budget of one disruption.
-KUBECTL = """#!/bin/sh
-pod=$(echo "$*" | sed -n 's|.*\\(tocsin-[0-9]\\).*|\\1|p')
-case "$*" in
+# Three pods under a budget of one disruption. Each is a file with its revision and the states of
+# shards 0 and 1, or "crashed" if its container is not running. A pod is ready if shard 0 is up.
+# A replacement gets the states in $NEW. A shard that is "slow" comes up after eight pauses, and one
+# that is "leaderless" once two pods are new.
+KUBECTL = r"""#!/bin/sh
+all=$* rest=${all#*tocsin-}
+pod=tocsin-${rest%"${rest#?}"}
+[ ! -f "$pod" ] || read -r revision home other < "$pod"
+replace() { echo "$pod $(cut -d ' ' -f 3 tocsin-? | xargs)" >> replaced; echo "new $NEW" > "$pod"; }
+case "$all" in
+  *" exec "*) [ "$home" != crashed ] && [ -z "$NO_EXEC" ] || exit 1
+    printf '0 %s\n1 %s\n' "$home" "$other" | sed '/up/!s/ .*/ down/' ;;
   *eneration*) echo 2 ;;
   *updateRevision*) echo new ;;
   *replicas*) echo 3 ;;
-  *revision-hash*) cut -d ' ' -f 1 "$pod" ;;
-  *Ready*) cut -d ' ' -f 2 "$pod" ;;
+  *revision-hash*) echo "$revision" ;;
+  *Ready*) [ "$home" = up ] && echo True || echo False ;;
+  *state.running*) [ "$home" = crashed ] || echo 2026-01-01T00:00:00Z ;;
   "create --raw /api/v1/namespaces/tocsin/pods/$pod/eviction -f -")
-    grep -q "\\"name\\": \\"$pod\\"" || exit 2
-    grep -l False tocsin-? | grep -qv "$pod" && exit 1
-    echo "$pod" >> evicted
-    echo "new $NEW_IS_READY" > "$pod" ;;
+    grep -q "\"name\": \"$pod\"" || exit 2
+    grep -LE '^... up' tocsin-? | grep -qv "$pod" && exit 1
+    replace ;;
+  "-n tocsin delete pod $pod --wait=false") [ "$home" != up ] && replace ;;
   *) exit 2 ;;
 esac
 """
+SLEEP = """#!/bin/sh
+echo >> pauses
+[ $(($(wc -l < pauses) % 8)) != 0 ] || sed -i s/slow/up/g tocsin-?
+[ "$(cat tocsin-? | grep -c new)" -lt 2 ] || sed -i s/leaderless/up/g tocsin-?
+sed -i s/electing/up/g tocsin-?
+"""
+OLD, NEW = "old up up", "new up up"
 
 
 def unit(kind):
@@ -63,27 +89,101 @@ def test_applying_the_manifests_restarts_no_node():
     assert (budget["maxUnavailable"], budget["selector"]) == (1, specs["StatefulSet"]["selector"])
 
 
+def roll(folder, pods, new="up up", **variables):
+    """The exit code, and by replaced pod the states of shard 1 at that time."""
+    for name, text in (("kubectl", KUBECTL), ("sleep", SLEEP), ("replaced", "")):
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755)
+    for number, state in enumerate(pods):
+        (folder / f"tocsin-{number}").write_text(f"{state}\n")
+    env = {"PATH": f"{folder}:{os.defpath}", "TRIES": "10", "NEW": new, "NO_EXEC": "", **variables}
+    done = subprocess.run([ROLL], cwd=folder, env=env, timeout=120, check=False)
+    lines = (folder / "replaced").read_text().replace("tocsin-", "").splitlines()
+    return done.returncode, dict(line.split(" ", 1) for line in lines)
+
+
 @pytest.mark.parametrize(
-    ("pods", "new_is_ready", "code", "evicted"),
+    ("pods", "new", "code", "replaced"),
     [
-        (["old True"] * 3, True, 0, "210"),
-        (["old False", "old True", "old True"], True, 0, "021"),
-        (["old False", "old True", "old True"], False, 1, "0"),
-        (["new False", "old True", "old True"], True, 1, ""),
-        (["old True"] * 3, False, 1, "2"),
-        (["old True", "new True", "new True"], True, 0, "0"),
-        (["new True"] * 3, True, 0, ""),
+        ([OLD] * 3, "up up", 0, "210"),
+        (["old crashed -", OLD, OLD], "up up", 0, "021"),
+        (["old crashed -", OLD, OLD], "crashed -", 1, "0"),
+        (["new crashed -", OLD, OLD], "up up", 1, ""),
+        ([OLD] * 3, "crashed -", 1, "2"),
+        ([OLD, NEW, NEW], "up up", 0, "0"),
+        ([NEW] * 3, "up up", 0, ""),
+        # The same for a shard other than home, on which a pod's readiness does not depend.
+        ([OLD] * 3, "up down", 1, "2"),
+        (["old up down", OLD, OLD], "up up", 0, "021"),
+        (["new up down", OLD, OLD], "up up", 1, ""),
+        (["old down up", "old up down", OLD], "up up", 1, ""),
+        (["new up down", NEW, NEW], "up up", 1, ""),  # what a drain waits for
+        # An election makes every pod unready for a moment.
+        (["new crashed -", *["old electing electing"] * 2], "up up", 1, ""),
     ],
 )
-def test_a_rollout_never_takes_down_a_second_node(tmp_path, pods, new_is_ready, code, evicted):
-    for name, text in (("kubectl", KUBECTL), ("sleep", "#!/bin/sh\n"), ("evicted", "")):
-        (tmp_path / name).write_text(text)
-        (tmp_path / name).chmod(0o755)
-    for number, state in enumerate(pods):
-        (tmp_path / f"tocsin-{number}").write_text(f"{state}\n")
-    env = {"PATH": f"{tmp_path}:{os.defpath}", "TRIES": "2", "NEW_IS_READY": str(new_is_ready)}
-    done = subprocess.run(
-        [DEPLOY / "kubernetes/roll.sh"], cwd=tmp_path, env=env, timeout=60, check=False
+@pytest.mark.slow
+def test_a_rollout_never_takes_down_a_second_node(tmp_path, pods, new, code, replaced):
+    returned, found = roll(tmp_path, pods, new)
+    assert (returned, "".join(found)) == (code, replaced)
+
+
+@pytest.mark.slow
+def test_a_rollout_waits_for_every_shard_of_a_replaced_pod(tmp_path):
+    assert roll(tmp_path, [OLD] * 3, "up slow") == (0, dict.fromkeys("210", "up up up"))
+
+
+@pytest.mark.slow
+def test_a_rollout_repairs_home_without_a_leader_and_keeps_the_other_shards(tmp_path):
+    pods = ["old leaderless up"] * 3
+    assert roll(tmp_path, pods, "leaderless slow", TRIES="20") == (
+        0,
+        dict.fromkeys("210", "up up up"),
     )
-    assert done.returncode == code
-    assert (tmp_path / "evicted").read_text().split() == [f"tocsin-{each}" for each in evicted]
+
+
+@pytest.mark.slow
+def test_a_rollout_repairs_another_shard_without_a_leader(tmp_path):
+    code, replaced = roll(tmp_path, ["old up leaderless"] * 3, "up leaderless")
+    assert (code, "".join(replaced)) == (0, "210")
+
+
+def test_a_rollout_replaces_nothing_if_it_cannot_ask_the_pods(tmp_path):
+    assert roll(tmp_path, [OLD] * 3, NO_EXEC="1") == (1, {})
+
+
+def test_the_rollout_probes_each_active_shard_on_its_own_port(tmp_path):
+    own = certs.create(tmp_path / "certs", "c", ["n1"])["n1"]
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(own.cert, own.key)
+
+    def serve(stack, status):
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_response(status if self.path == "/readyz" else 404)
+                self.end_headers()
+
+        server = stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), Handler))
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        stack.callback(server.shutdown)
+        return server.server_port
+
+    def probe():
+        program = re.search(r"(?s)probe='(.*?)'", ROLL.read_text())[1]
+        command = [sys.executable, "-c", program, home, str(port)]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    home = folders.shard_folder(tmp_path, "n1", 0)
+    home.mkdir()
+    with contextlib.ExitStack() as stack:
+        port = serve(stack, 200)
+        assert probe() == "0 up\n"
+        closed = stack.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        ports = {1: serve(stack, 200), 2: serve(stack, 503), 3: closed.getsockname()[1], 5: port}
+        for shard, other in ports.items():
+            (folder := folders.shard_folder(tmp_path, "n1", shard)).mkdir()
+            folders.write_plan(folder, folders.Plan(shard, other - port))
+        folders.write_roster(home, folders.Roster(active=(1, 2, 3, 4), removed=(5,)))
+        assert probe() == "0 up\n1 up\n2 down\n3 down\n4 down\n"

@@ -1,10 +1,17 @@
 groups:
   - name: tocsin
     rules:
+      # A shard that is down on every node has no series, so the last clause looks for those that it
+      # had. Home's alarm shows that the shard was not simply removed.
       - alert: TocsinNoLeader
         expr: >-
           (count by (job) (up{job=~"tocsin.*"}) unless max by (job) (tocsin_raft_is_leader) == 1)
           or max by (job, shard) (tocsin_raft_is_leader) == 0
+          or (
+            count by (job, shard) (last_over_time(tocsin_raft_is_leader{shard!=""}[7d]) and on (job, instance) up == 0)
+            unless max by (job, shard) (tocsin_raft_is_leader)
+            and on (job) tocsin_alarms{kind=~"shard|shard_process"} > 0
+          )
         for: 30s
         labels: {severity: critical}
         annotations:

@@ -130,6 +130,8 @@ def check_queries(client):
     for expression in panels + alerts + variables:
         grouped = re.findall(r"\w+", " ".join(re.findall(r"by \((.*?)\)", expression)))
         for selector in re.findall(r"\b(?:tocsin_\w+|up)(?:\{.*?\})?", expression):
+            if "shard" in selector:  # only a sharded cluster has such series
+                continue
             series = until(selector, lambda selector=selector: query(client, selector))
             # The queries group by shard too, a label that only a sharded cluster has.
             labels = series[0]["metric"].keys()

@@ -100,22 +100,61 @@ def test_no_file_can_found_a_second_cluster():
     assert [path for path in files if "--new-cluster" in path.read_text()] == []
 
 
-def test_one_shard_without_a_leader_raises_an_alert(tmp_path):
-    series = {
-        'up{job="tocsin"}': "1x5",
-        'tocsin_raft_is_leader{job="tocsin", shard="0"}': "1x5",
-        'tocsin_raft_is_leader{job="tocsin", shard="1"}': "0x5",
-    }
-    check = {
-        "expr": 'count by (shard) (ALERTS{alertname="TocsinNoLeader", alertstate="firing"})',
-        "eval_time": "5m",
-        "exp_samples": [{"labels": '{shard="1"}', "value": 1}],
-    }
+def evaluate(folder, series, expression, minutes, expected):
+    """Checks the samples of an expression, by labels, after some minutes of the series."""
+    samples = [{"labels": labels, "value": value} for labels, value in expected.items()]
+    check = {"expr": expression, "eval_time": f"{minutes}m", "exp_samples": samples}
     inputs = [{"series": name, "values": values} for name, values in series.items()]
     tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}]
     rules = [str(DEPLOY / "prometheus/alerts.yml")]
-    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": rules, "tests": tests}))
-    assert "SUCCESS" in run("promtool", "test", "rules", tmp_path / "test.yml").stdout
+    (folder / "test.yml").write_text(yaml.safe_dump({"rule_files": rules, "tests": tests}))
+    assert "SUCCESS" in run("promtool", "test", "rules", folder / "test.yml").stdout
+
+
+UP, DOWN = "1x120", "1x5 0x115"
+LEADS, FOLLOWS, GONE = "1x120", "0x120", "1x5 stale"
+
+
+@pytest.mark.parametrize(
+    ("processes", "alarm", "fires"),
+    [
+        ([(UP, FOLLOWS), (UP, FOLLOWS)], "0x120", True),
+        ([(DOWN, GONE), (DOWN, "0x5 stale")], "0x5 1x115", True),
+        ([(DOWN, GONE), (UP, "0x5 1x115")], "0x5 1x115", False),
+        ([(DOWN, GONE), (DOWN, "0x5 stale")], "0x120", False),
+        ([(GONE, GONE), (GONE, "0x5 stale")], "0x5 1x115", False),
+    ],
+    ids=["no quorum", "down everywhere", "down on one node", "removed", "removed with its targets"],
+)
+def test_one_shard_without_a_leader_raises_an_alert(tmp_path, processes, alarm, fires):
+    series = {
+        'up{job="tocsin", instance="a"}': UP,
+        'tocsin_raft_is_leader{job="tocsin", instance="a", shard="0"}': LEADS,
+        'tocsin_alarms{job="tocsin", instance="a", shard="0", kind="shard"}': alarm,
+        # A node that has been down since before the cluster had shards.
+        'up{job="tocsin", instance="b"}': DOWN,
+        'tocsin_raft_is_leader{job="tocsin", instance="b"}': GONE,
+    }
+    for number, (up, leads) in enumerate(processes):
+        series[f'up{{job="tocsin", instance="{number}"}}'] = up
+        series[f'tocsin_raft_is_leader{{job="tocsin", instance="{number}", shard="1"}}'] = leads
+    firing = 'ALERTS{alertname="TocsinNoLeader", alertstate="firing", severity="critical"}'
+    expected = {'{shard="1"}': 1} if fires else {}
+    evaluate(tmp_path, series, f"count by (shard) ({firing})", 120, expected)
+
+
+@pytest.mark.parametrize("shards", [[""], ["0", "1", "2"]])
+def test_the_autoscaling_queries_add_up_the_shards_across_a_leader_change(tmp_path, shards):
+    series = {
+        f'tocsin_queue_{name}, queue="billing", shard="{shard}", instance="{node}"}}': values
+        for name in ('demand{state="ready"', 'upcoming_peak{within="5m"')
+        for shard in shards
+        for node, values in (("a", "40x9 stale"), ("b", "_x10 40"))
+    }
+    queries = re.findall(r"query: (.*)", (ROOT / "docs/guide/autoscaling.md").read_text())
+    assert len(queries) == 2
+    for query in queries:
+        evaluate(tmp_path, series, query, 10, {"{}": 40 * len(shards)})
 
 
 def test_each_alert_fires_only_when_it_should(tmp_path):
