@@ -111,6 +111,12 @@ SAMPLES = {
         ],
         "needs_timeout": "81s",
     },
+    "by day": {
+        "schedules": [{"every": "90s"}],
+        "needs": [{"job": "team/first", "same_day": True}],
+        "needs_timeout": "81s",
+        "params": [{"name": "day", "type": "PARAM_TYPE_DATE", "today_zone": "Asia/Tokyo"}],
+    },
     "calendars": {"exclusions": ["team/holidays"], "on_excluded": "ON_EXCLUDED_NEXT"},
     "notify": {
         "notify": {
