@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Iterator
-
 from tocsin_node.core.model import FinishDeadline, Pause, Scope, ScopeKind, ScopeLimits
+from tocsin_node.core.store.pruned_heap import PrunedHeap
 
 STALE_MIN = 64  # outdated heap items that are always tolerated
 
 Timed = Pause | FinishDeadline | ScopeLimits
+_Item = tuple[int, str, str]  # time, table, key
+_Tables = tuple[dict[str, Pause], dict[str, FinishDeadline], dict[Scope, ScopeLimits]]
 _DEADLINE = "deadline"
 
 
@@ -20,7 +20,7 @@ class Timers:
     Heap items of changed or removed records are skipped.
     """
 
-    __slots__ = ("_deadlines", "_gates", "_heap", "_pauses")
+    __slots__ = ("_heap", "_tables")
 
     def __init__(
         self,
@@ -28,49 +28,43 @@ class Timers:
         deadlines: dict[str, FinishDeadline],
         gates: dict[Scope, ScopeLimits],
     ) -> None:
-        self._pauses, self._deadlines, self._gates = pauses, deadlines, gates
-        self._heap: list[tuple[int, str, str]] = []  # time, table, key
+        self._tables = tables = pauses, deadlines, gates
+        self._heap = PrunedHeap[_Item](lambda item: _find(tables, item) is not None, distinct=True)
 
     def add(self, record: Timed) -> None:
-        if not record.until_ms:
-            return
-        heapq.heappush(self._heap, _item(record))
-        stored = len(self._pauses) + len(self._deadlines) + len(self._gates)
-        if len(self._heap) > 2 * stored + STALE_MIN:
-            self._heap = [_item(each) for each in self._records() if each.until_ms]
-            heapq.heapify(self._heap)
-
-    def _records(self) -> Iterator[Timed]:
-        yield from self._pauses.values()
-        yield from self._deadlines.values()
-        yield from self._gates.values()
+        if record.until_ms:
+            self._heap.push(_item(record), 2 * sum(map(len, self._tables)) + STALE_MIN)
 
     def next_ms(self) -> int | None:
         """The earliest time at which a record may end (UTC milliseconds); None if none will."""
-        return self._heap[0][0] if self._heap else None
+        return first[0] if (first := self._heap.first()) else None
 
     def due(self, now_ms: int, limit: int) -> list[Timed]:
         """The records that have ended, among the first `limit` heap items. They stay indexed."""
-        found: dict[tuple[int, str, str], Timed] = {}
+        found: dict[_Item, Timed] = {}
         for _ in range(limit):
-            if not self._heap or self._heap[0][0] > now_ms:
+            if (next_ms := self.next_ms()) is None or next_ms > now_ms:
                 break
-            item = until_ms, table, key = heapq.heappop(self._heap)
-            if (record := self._find(table, key)) is not None and record.until_ms == until_ms:
+            item = self._heap.pop()
+            if (record := _find(self._tables, item)) is not None:
                 found[item] = record
-        for item in found:
-            heapq.heappush(self._heap, item)
+        for record in found.values():
+            self.add(record)
         return list(found.values())
 
-    def _find(self, table: str, key: str) -> Timed | None:
-        if table == _DEADLINE:
-            return self._deadlines.get(key)
-        if table == ScopeKind.JOB:
-            return self._pauses.get(key)
-        return self._gates.get((ScopeKind(table), key))
+
+def _find(tables: _Tables, item: _Item) -> Timed | None:
+    """The record of a heap item; None if it has been changed or removed."""
+    (pauses, deadlines, gates), (until_ms, table, key) = tables, item
+    record: Timed | None
+    if table == _DEADLINE:
+        record = deadlines.get(key)
+    else:
+        record = pauses.get(key) if table == ScopeKind.JOB else gates.get((ScopeKind(table), key))
+    return record if record is not None and record.until_ms == until_ms else None
 
 
-def _item(record: Timed) -> tuple[int, str, str]:
+def _item(record: Timed) -> _Item:
     if isinstance(record, FinishDeadline):
         return record.until_ms, _DEADLINE, record.name
     if isinstance(record, Pause):

@@ -13,6 +13,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import CHILD_MARK, Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.store.pruned_heap import PrunedHeap
 from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.capacity import (
     JOB,
@@ -83,7 +84,8 @@ class Placement:
         self.ready = ReadyOrder(self.capacity.room, self.capacity.has_limits)
         self._tickets: dict[str, Ticket] = {}  # by run
         self._numbers = itertools.count(1)
-        self._delayed: list[tuple[int, Ticket]] = []  # heap of (end of the delay, ticket)
+        # The end of each delay, with its ticket.
+        self._delayed = PrunedHeap[tuple[int, Ticket]](lambda item: item[1].place is DELAYED)
         # Blocked runs, by the job, concurrency key or other limit that blocks them, in heaps
         # ordered by `Ticket.rank`. Runs that the same workers can take (a `Pool`) have their own
         # heap, so that a run without a free worker does not hold up runs for other workers.
@@ -116,7 +118,7 @@ class Placement:
     def next_time_ms(self) -> int | None:
         """When a delayed run is due or a rate limit admits a run."""
         next_tick_ms = self._replica.gathering.next_tick_ms
-        delayed_ms = next_tick_ms(self._delayed[0][0]) if self._delayed else None
+        delayed_ms = next_tick_ms(first[0]) if (first := self._delayed.first()) else None
         times = delayed_ms, self.capacity.next_refill_ms()
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
@@ -174,11 +176,8 @@ class Placement:
 
     def _delay(self, ticket: Ticket, until_ms: int) -> None:
         ticket.place = DELAYED
-        heappush(self._delayed, (until_ms, ticket))
         # Tickets of cancelled runs would otherwise stay until their time, up to a year ahead.
-        if len(self._delayed) > 2 * len(self._tickets) + BATCH_MAX:
-            self._delayed = [each for each in self._delayed if each[1].place is DELAYED]
-            heapify(self._delayed)
+        self._delayed.push((until_ms, ticket), 2 * len(self._tickets) + BATCH_MAX)
 
     def _block(self, ticket: Ticket, scope: Scope) -> None:
         ticket.place = BLOCKED
@@ -253,8 +252,8 @@ class Placement:
             yield
         now_ms = self._replica.clock.now_ms()
         due_ms = self._replica.gathering.last_tick_ms(now_ms)
-        while self._delayed and self._delayed[0][0] <= due_ms:
-            _, ticket = heappop(self._delayed)
+        while (first := self._delayed.first()) and first[0] <= due_ms:
+            _, ticket = self._delayed.pop()
             if ticket.place is DELAYED:
                 self.place((self._replica.state.runs[ticket.run],))
             yield

@@ -1,0 +1,65 @@
+"""A heap that drops its outdated items a few at a time, so that no push takes long."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Any, Generic, TypeVar
+
+STEP = 16  # items that one push checks while the heap is being pruned
+
+_Item = TypeVar("_Item", bound=tuple[Any, ...])
+
+
+class PrunedHeap(Generic[_Item]):
+    """A min-heap whose items can become outdated. It may still return those.
+
+    To prune, it starts a new heap and moves the valid items over from the end of the old one, which
+    leaves that a heap too.
+
+    Args:
+        distinct: also drop repeats of an item. The items must then be hashable.
+    """
+
+    __slots__ = ("_distinct", "_is_valid", "_moved", "_new", "_old")
+
+    def __init__(self, is_valid: Callable[[_Item], bool], *, distinct: bool = False) -> None:
+        self._is_valid, self._distinct = is_valid, distinct
+        self._new: list[_Item] = []
+        self._old: list[_Item] = []
+        self._moved: set[_Item] = set()
+
+    def __len__(self) -> int:
+        return len(self._new) + len(self._old)
+
+    def push(self, item: _Item, most: int) -> None:
+        """Adds an item. Pruning begins if there are more than `most`."""
+        heappush(self._new, item)
+        if not self._old and len(self._new) > most:
+            self._old, self._new = self._new, []
+            self._moved.clear()
+        if self._old:
+            self._prune()
+
+    def first(self) -> _Item | None:
+        """The least item; None if there is none."""
+        heap = self._with_first()
+        return heap[0] if heap else None
+
+    def pop(self) -> _Item:
+        """Removes and returns the least item."""
+        return heappop(self._with_first())
+
+    def _with_first(self) -> list[_Item]:
+        old, new = self._old, self._new
+        return old if old and (not new or old[0] < new[0]) else new
+
+    def _prune(self) -> None:
+        for _ in range(min(STEP, len(self._old))):
+            item = self._old.pop()
+            if self._is_valid(item) and not (self._distinct and item in self._moved):
+                heappush(self._new, item)
+                if self._distinct:
+                    self._moved.add(item)
+        if not self._old:
+            self._moved.clear()
