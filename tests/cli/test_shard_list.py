@@ -1,8 +1,10 @@
-"""The table of `tocsin shard list`."""
+"""The table of `tocsin shard list`, and the refusals of other shard commands."""
 
 import pytest
 
+from tocsin.errors import NotAllowed
 from tocsin.shards import Shard, ShardState
+from tocsin_node.service.access.caller import Caller, Role
 
 
 @pytest.mark.parametrize(
@@ -36,3 +38,16 @@ def test_the_status_column(tocsin, client, *, state, error, unreachable, status)
     assert result.exit_code == (8 if error else 0)
     header, row = result.stdout.splitlines()
     assert row[header.index("STATUS") :].strip() == status
+
+
+@pytest.mark.parametrize(
+    ("command", "role"),
+    [("abort", "admin"), ("balance", "admin"), ("balance --dry-run", "monitor")],
+)
+def test_a_refusal_names_the_role_that_the_whole_command_needs(tocsin, client, command, role):
+    def refuse(**options):
+        error = Caller("ann", ()).missing(Role.MONITOR)
+        raise NotAllowed(error.message, reason=error.reason, metadata=error.detail)
+
+    client.list_moves = client.plan_balance = refuse
+    assert f"ann needs the role {role}" in tocsin("shard", *command.split()).stderr

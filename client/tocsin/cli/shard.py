@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -14,7 +15,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
-from tocsin.errors import FailedPrecondition, NotFound
+from tocsin.errors import FailedPrecondition, NotAllowed, NotFound
 from tocsin.shards import Move, MoveState, Shard, ShardState
 
 if TYPE_CHECKING:
@@ -243,7 +244,7 @@ def balance(
       tocsin shard balance --dry-run
       tocsin shard balance --empty 2 --yes
     """
-    with settings.client() as client:
+    with settings.client() as client, contextlib.nullcontext() if dry_run else _needing_admin():
         plan = client.plan_balance(
             empty_shards=empty_shards, allow_older_workers=allow_older_workers
         )
@@ -276,10 +277,25 @@ def abort(settings: Settings) -> None:
     Examples:
       tocsin shard abort
     """
-    with settings.client() as client:
+    with settings.client() as client, _needing_admin():
         running = [each for each in client.list_moves() if each.state is MoveState.RUNNING]
         ended = [client.wait_for_move(client.abort_move(each.id)) for each in running]
     _show_moves(settings, ended, empty="no move is running")
+
+
+@contextlib.contextmanager
+def _needing_admin() -> Iterator[None]:
+    """Names the role that a command needs, if its first call is a read that needs a lesser one."""
+    try:
+        yield
+    except NotAllowed as error:
+        if error.metadata.get("role") != "monitor":
+            raise
+        raise NotAllowed(
+            error.message.replace("the role monitor", "the role admin"),
+            reason=error.reason,
+            metadata={**error.metadata, "role": "admin"},
+        ) from error
 
 
 def _owners(client: Client, namespaces: Sequence[str]) -> dict[str, int]:
