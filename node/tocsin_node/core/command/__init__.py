@@ -257,9 +257,8 @@ def decode_definition(data: bytes) -> JobSpec:
 def schema_needed(command: Command) -> int:
     """The schema that the cluster must use before this command may be proposed."""
     if isinstance(command, CreateJobs):
-        return max(
-            [command.schema, *map(definition_schema, map(decode_definition, command.definitions))]
-        )
+        specs = map(decode_definition, command.definitions)
+        return max([7 if command.batches else command.schema, *map(definition_schema, specs)])
     return max(command.schema, required_schema(command))
 
 

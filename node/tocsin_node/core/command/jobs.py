@@ -175,6 +175,9 @@ class CreateJobs(Command, frozen=True, tag=52):
     numbers: list[int]  # for each job, the position of its definition in `definitions`
     delays_ms: list[int]  # how long after its nominal time each job is due
     payloads: list[bytes]
+    # If set, the command stands for several batches, each given by its key and its number of jobs.
+    # It creates all of their jobs and records each key, or else it changes nothing.
+    batches: Annotated[tuple[tuple[RequestKey, int], ...], Since(7)] = ()
 
 
 def definition_schema(spec: JobSpec) -> int:

@@ -17,7 +17,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
 from tocsin_node.core.job_traits import has_links
 from tocsin_node.core.model import Job
-from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, capacity, checks, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
 from tocsin_node.core.store.jobs import add_jobs, by_namespace
@@ -34,6 +34,8 @@ def create_jobs(state: State, command: CreateJobs) -> Result:
     After a bulk creation or a repeated request, it returns a summary string, such as `3+` for three
     created jobs. Otherwise it returns one result per job.
     """
+    if command.batches:
+        return _create_batches(state, command)
     if (known := known_batch(state, command.request)) is not None:
         return known
     if create_all(state, command):
@@ -43,6 +45,16 @@ def create_jobs(state: State, command: CreateJobs) -> Result:
     results = tuple(create_job(state, each) for each in singles(state, command))
     checks.remember(state, command.request, outcomes(results))
     return Applied(results)
+
+
+def _create_batches(state: State, command: CreateJobs) -> Result:
+    """Has the effect of one command per batch. If that is not simple, the leader sends those."""
+    is_repeat = any(known_batch(state, key) is not None for key, _ in command.batches)
+    if is_repeat or not create_all(state, command):
+        return Rejected(Reason.STALE_PLAN, "these batches must be applied separately")
+    for key, count in command.batches:
+        checks.remember(state, key, f"{count}{CREATED}")
+    return Applied(f"{len(command.names)}{CREATED}")
 
 
 def create_all(state: State, command: CreateJobs) -> bool:

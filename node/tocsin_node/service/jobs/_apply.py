@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
@@ -23,7 +24,7 @@ from tocsin_node.admission.jobs import CACHED_BYTES_MAX, SpecReader
 from tocsin_node.config import Config
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
-from tocsin_node.core.job_traits import has_relative_names
+from tocsin_node.core.job_traits import has_links, has_relative_names
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
@@ -196,6 +197,8 @@ class ApplyCall:
                 open_[place] = one
         for round_ in range(rounds):
             parts, keys = self._cut(open_, round_)
+            if not round_ and self._may_join(open_.values(), len(parts)):
+                parts, keys = await self._create_joined(parts, keys, create, done)
             # Propose the parts in order, because a job may depend on an earlier one.
             stored: list[asyncio.Future[list[Outcome]]] = []
             try:
@@ -215,6 +218,48 @@ class ApplyCall:
                         moved[place] = one
             open_ = moved
         return [done[place] for place in range(len(wanted))]
+
+    def _may_join(self, wanted: Collection[Wanted], part_count: int) -> bool:
+        """Whether the jobs were cut by namespace, and the order of their parts does not matter."""
+        state = self._replica.state
+        if not state.sharding.is_sharded or state.schema < 7 or part_count < 2:
+            return False
+        return len({one.name for one in wanted}) == len(wanted) and not any(
+            has_links(one.shape) or one.shape.queue in state.sharding.anchors for one in wanted
+        )
+
+    async def _create_joined(
+        self,
+        parts: list[_Part],
+        keys: Iterator[RequestKey],
+        create: Create,
+        done: dict[int, Outcome],
+    ) -> tuple[list[_Part], Iterator[RequestKey]]:
+        """Creates the jobs of many small parts with few commands. Returns the remaining parts."""
+        keyed = [
+            each async for some in self._slice.parts(zip(parts, keys, strict=True)) for each in some
+        ]
+        no_id = replace(self._request, id="")
+
+        async def store(command: commands.CreateJobs, jobs: _Part) -> None:
+            (result,) = await self._replica.execute_many([command], timeout=self._timeout_s)
+            if isinstance(result, Applied):
+                done.update((place, _CREATED) for place, _ in jobs)
+
+        stored: list[asyncio.Task[None]] = []
+        try:
+            for group in _joined(keyed):
+                await self._slice.pause_if_expired()
+                jobs = [job for part, _ in group for job in part]
+                if (command := create(no_id, [one for _, one in jobs])) is not None:
+                    batches = tuple((key, len(part)) for part, key in group)
+                    storing = store(replace(command, batches=batches), jobs)
+                    stored.append(spawn(storing, "storing jobs", expected=(Exception,)))
+        finally:
+            answers = await asyncio.gather(*stored, return_exceptions=True)
+        all_answers(answers)
+        left = [(part, key) for part, key in keyed if part[0][0] not in done]
+        return [part for part, _ in left], (key for _, key in left)
 
     def _cut(
         self, wanted: dict[int, Wanted], round_: int
@@ -329,6 +374,24 @@ def _has_foreign_upstream(one: Wanted) -> bool:
     after, needs = one.shape.after, one.shape.needs
     upstream = [each.job for each in after] + [each.job for each in needs]
     return any(namespace_of(job) != namespace_of(one.name) for job in upstream)
+
+
+def _joined(keyed: list[tuple[_Part, RequestKey]]) -> Iterator[list[tuple[_Part, RequestKey]]]:
+    """Groups the parts that are their namespace's only one, up to the size of one full part."""
+    part_counts = Counter(key.scope for _, key in keyed)
+    group: list[tuple[_Part, RequestKey]] = []
+    count = size_bytes = 0
+    for part, key in keyed:
+        if part_counts[key.scope] > 1:
+            continue
+        more_bytes = sum(one.size_bytes for _, one in part)
+        if group and (count + len(part) > PART_JOBS or size_bytes + more_bytes > PART_BYTES):
+            yield group
+            group, count, size_bytes = [], 0, 0
+        group.append((part, key))
+        count, size_bytes = count + len(part), size_bytes + more_bytes
+    if group:
+        yield group
 
 
 def _parts(

@@ -1,0 +1,45 @@
+"""A batch of many teams' jobs takes few commands, and is still recorded for each namespace."""
+
+from tests.support.shards import sharded
+from tocsin import Job
+from tocsin.shards import MoveState
+from tocsin_node.core import command as c
+
+TEAMS = [f"team{n}" for n in range(20)]
+JOBS = [Job(name=f"{team}/job{n}", handler="h") for n in range(3) for team in TEAMS]
+
+
+async def place_teams(cluster):
+    for team in TEAMS:
+        await cluster.place(team, 1)
+
+
+async def test_they_share_a_command_and_a_repeat_changes_nothing(tmp_path, monkeypatch):
+    async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
+        await place_teams(cluster)
+        replica, proposed = (await cluster.leader(1)).group.replica, []
+        execute = replica.execute_many
+        monkeypatch.setattr(
+            replica,
+            "execute_many",
+            lambda batch, **k: proposed.extend(batch) or execute(batch, **k),
+        )
+        results = await client.apply_jobs(JOBS, request_id="first")
+        assert [(each.name, each.created) for each in results] == [(j.name, True) for j in JOBS]
+        assert sum(isinstance(each, c.CreateJobs | c.ApplyJobs) for each in proposed) == 1
+        for job in JOBS:
+            await client.delete_job(job.name)
+        assert await client.apply_jobs(JOBS, request_id="first") == results
+        ended = await client.wait_for_move(await client.move_namespaces(TEAMS[:3], to=0))
+        assert ended.state is MoveState.DONE
+        assert await client.apply_jobs(JOBS, request_id="first") == results
+        assert [job async for job in client.list_jobs()] == []
+
+
+async def test_a_limit_rejects_only_the_jobs_beyond_it(tmp_path):
+    limits = "limits: {jobs_per_namespace: 3}"
+    async with sharded(tmp_path, 2, more=limits) as cluster, cluster.client() as client:
+        await place_teams(cluster)
+        results = await client.apply_jobs([*JOBS, Job(name="team3/more", handler="h")], check=False)
+        assert [each.name for each in results if not each.ok] == ["team3/more"]
+        assert len((await cluster.state(1)).jobs) == len(JOBS)
