@@ -1,9 +1,13 @@
 """The simulation of moves finds planted bugs with random seeds alone, each by the right check."""
 
+from unittest import mock
+
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.shards.move_sim import cluster
 from tests.shards.move_sim.simulation import Violation, play
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.moving import arrivals, departures
 from tocsin_node.core.rules.sharding import placement
 from tocsin_node.core.transfer import installing
@@ -12,10 +16,11 @@ from tocsin_node.shards.moving.driver import Driver
 SEEDS_MAX = 500
 
 
-def _by(*checks):
+def _by(*checks, schema=SCHEMA):
     def play_seed(seed):
         try:
-            play(seed)
+            with mock.patch.object(cluster, "FOUNDING_SCHEMA", schema):
+                play(seed)
         except Violation as violation:
             if not any(check in str(violation) for check in checks):
                 raise RuntimeError("the mutant failed for another reason") from violation
@@ -59,7 +64,7 @@ MUTATIONS = (
         arrivals.activate,
         "state.time_ms <= command.seal_time_ms",
         "False",
-        noticed_by=_by("time rises"),
+        noticed_by=_by("time rises", schema=6),  # from schema 7, the source waits too
     ),
     Mutation(
         "a sealed namespace keeps running",

@@ -145,3 +145,31 @@ async def test_a_started_move_activates_and_purges_without_home(sim):
     await asyncio.sleep(10)
     assert phase(sim, 2) is Phase.ACTIVE
     assert sim.groups[1].state.moves.departure.step is Step.PURGED
+
+
+@scripted
+async def test_a_move_aborts_if_the_source_time_jumps_ahead_of_the_target(sim):
+    source = sim.groups[1]
+
+    def jump():
+        source.skew_ms += 100_000
+
+    at_step(sim, "source: sealed", jump)
+    move = await outcome(sim, await begin(sim))
+    assert move.state is MoveState.FAILED
+    assert "cluster time of shard 2 is" in move.message
+    assert phase(sim, 1) is Phase.ACTIVE
+
+
+@scripted
+async def test_a_move_can_be_aborted_while_it_waits_for_the_time_of_the_target(sim):
+    source = sim.groups[1]
+
+    def jump():
+        source.skew_ms += 20_000
+
+    at_step(sim, "source: sealed", jump)
+    epoch = await begin(sim)
+    await asyncio.sleep(5)
+    await source.propose(c.AbortDeparture(epoch, "aborted by request", by_request=True))
+    assert (await outcome(sim, epoch)).state is MoveState.ABORTED

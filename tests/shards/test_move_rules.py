@@ -105,7 +105,8 @@ def test_a_seal_needs_the_end_of_leases_and_bulk_operations(shards):
     assert source.refused(c.TriggerJob(source.request(), "a/job", None)) is Reason.NAMESPACE_MOVING
 
 
-def test_a_seal_is_refused_for_a_tie_that_was_made_during_the_move(shards):
+def test_below_schema_7_a_seal_is_refused_for_a_tie_that_was_made_during_the_move(shards):
+    shards[1].state.schema = 6
     shards.place("b", 1)
     move = Move(shards, 1, 2).advance(Step.QUIET)
     shards[1].create("b/job", every_s=0, after=(After("a/job"),))

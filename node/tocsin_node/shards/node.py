@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from tocsin_node.admission import RequestError
-from tocsin_node.core.command import ShardCommand, decode
-from tocsin_node.core.result import Rejected
+from tocsin_node.core.command import ShardCommand, StagePiece, decode
+from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.group import RaftGroup
+from tocsin_node.raft.errors import DiskFull
 from tocsin_node.shards.backup.online import OnlineBackup
 from tocsin_node.shards.control.alarms import ShardAlarms
 from tocsin_node.shards.control.clocks import Clocks
@@ -51,5 +52,11 @@ class ShardNode:
         command = decode(encoded)
         if not isinstance(command, ShardCommand):
             raise RequestError("FIELD_INVALID", "another shard may not propose this command")
-        (result,) = await self.replica.execute_many([command], reserved=True)
+        is_data = isinstance(command, StagePiece)  # which must not use the disk's reserve
+        try:
+            (result,) = await self.replica.execute_many([command], reserved=not is_data)
+        except DiskFull as error:
+            if not is_data:
+                raise
+            result = Rejected(Reason.SHARD_REFUSED, str(error))
         return Executed(rejected=result) if isinstance(result, Rejected) else Executed(result)

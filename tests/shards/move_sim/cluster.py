@@ -49,6 +49,12 @@ class Leader:
             raise OutcomeUnknown("deposed")
         return await self.group.propose(command)
 
+    async def obstacle(self, namespaces, target):
+        return ""
+
+    async def lack_of_room(self, namespaces, target, copied):
+        return ""
+
     async def end_leases(self, reports):
         for report in reports:
             await self.execute(self.group.id, report)

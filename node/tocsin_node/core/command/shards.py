@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command
+from tocsin_node.core.compat import Since
 from tocsin_node.core.copies import Row
 from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.sharding import ShardState
@@ -147,6 +148,7 @@ class AdvanceDeparture(ShardCommand, frozen=True, tag=160):
     epoch: int
     step: Step
     tries: int
+    jobs: Annotated[tuple[str, ...], Since(7)] = ()  # the next ones that `Step.PURGING` deletes
 
 
 class AbortDeparture(ShardCommand, frozen=True, tag=161):

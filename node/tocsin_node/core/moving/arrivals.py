@@ -61,16 +61,20 @@ def verify(state: State, command: VerifyArrival) -> Result:
 
     It does not matter which source leader sent the copy, because each read it while the namespaces
     were sealed against writes.
+
+    From schema 7, the result is this log's time. Once that is past the seal, `activate` cannot be
+    rejected.
     """
+    time_ms = state.time_ms if state.schema >= 7 else None
     arrival = _arrival(state, command.epoch, *_UNDECIDED)
     if arrival is None:
         return _stale(command.epoch)
     if arrival.step is ArrivalStep.VERIFIED:
-        return Applied(repeated=True)
+        return Applied(time_ms, repeated=True)
     if (refused := transfer.verify(state, command.epoch, command.digest)) is not None:
         return refused
     state.moves.put(replace(arrival, step=ArrivalStep.VERIFIED))
-    return Applied()
+    return Applied(time_ms)
 
 
 def activate(state: State, command: ActivateArrival) -> Result:

@@ -18,7 +18,7 @@ from tocsin_node.core.command import AbortDeparture, AdvanceDeparture, BeginDepa
 from tocsin_node.core.model import BulkOperation, WideKind, namespace_of
 from tocsin_node.core.movement import MESSAGE_CHARS_MAX, Departure, MoveState, Step
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules.sharding import ties
+from tocsin_node.core.rules.sharding.ties import Ties
 from tocsin_node.core.sharding import HOME, Ownership, Phase
 from tocsin_node.core.store.state import State
 
@@ -97,7 +97,7 @@ def advance(state: State, command: AdvanceDeparture) -> Result:
         _set_phase(state, departure, Phase.RELEASED)
     elif step is Step.PURGING:
         count = departure.purged_count
-        count += transfer.purge_step(state, departure.namespaces[count])
+        count += transfer.purge_step(state, departure.namespaces[count], command.jobs)
         departure = replace(departure, state=MoveState.MOVED, purged_count=count)
         if count == len(departure.namespaces):
             step = Step.PURGED
@@ -134,7 +134,14 @@ def abort(state: State, command: AbortDeparture) -> Result:
 def _cannot_seal(state: State, namespaces: tuple[str, ...]) -> Rejected | None:
     if lease_count(state, namespaces) or bulk_operations(state, namespaces):
         return Rejected(Reason.BLOCKED, "runs or bulk operations are in progress")
-    for namespace, why in ties.tied(state, namespaces).items():
+    if state.schema >= 7:
+        return None  # the driver checks the ties after the seal, where it can pause
+    return tie_refusal(Ties.scanned(state), namespaces)
+
+
+def tie_refusal(ties: Ties, namespaces: Collection[str]) -> Rejected | None:
+    """Rejects a move that would leave a tied namespace behind."""
+    for namespace, why in ties.tied(namespaces).items():
         if namespace not in namespaces:
             message = f"namespace {namespace} is now tied to the move ({why}); start it again"
             return Rejected(Reason.SHARDS_TIED, message)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 
 from msgspec.structs import replace
@@ -34,19 +34,33 @@ def has_data(state: State, namespace: str) -> bool:
     )
 
 
-def purge_step(state: State, namespace: str) -> bool:
-    """Removes part of the data of a namespace that this shard no longer owns. True when done."""
+def purge_step(state: State, namespace: str, jobs: Sequence[str] = ()) -> bool:
+    """Removes part of the data of a namespace that this shard no longer owns. True when done.
+
+    Args:
+        jobs: if any are given, only these are removed, from the last. That needs no scan.
+    """
     record = state.sharding.ownership.get(namespace)
     if record is None or record.phase in (Phase.ACTIVE, Phase.QUIET, Phase.SEALED):
         return True
     if record.phase is Phase.RECEIVING:
         return True  # `install_step` removes the older copy
-    return remove_some(state, [namespace])
+    if not jobs:
+        return remove_some(state, [namespace])
+    state.retention.evicted.setdefault(namespace, 0)  # see `_removals`
+    prefix = f"{namespace}/"
+    _take_step(_remove_listed(state, [name for name in jobs if name.startswith(prefix)]))
+    state.transfers.purging.pop(namespace, None)
+    return False
 
 
 def remove_some(state: State, namespaces: Iterable[str]) -> bool:
     """Removes some of the namespaces' data without checking ownership. True when none is left."""
-    removals = chain.from_iterable(_removals(state, name) for name in namespaces)
+    return _take_step(chain.from_iterable(_removals(state, name) for name in namespaces))
+
+
+def _take_step(removals: Iterator[None]) -> bool:
+    """Makes the removals of one step. True if there are no more."""
     return sum(1 for _ in islice(removals, STEP_RECORDS)) < STEP_RECORDS
 
 
@@ -96,15 +110,20 @@ def _remove_jobs(state: State, namespace: str) -> Iterator[None]:
     if namespace not in cache and namespace in state.jobs_by_namespace:
         prefix = f"{namespace}/"
         cache[namespace] = [name for name in state.jobs if name.startswith(prefix)]
-    names = cache.get(namespace, [])
+    for _ in _remove_listed(state, cache.get(namespace, [])):
+        if namespace not in state.jobs_by_namespace:
+            cache.pop(namespace, None)  # now, because the step may end here
+        yield
+
+
+def _remove_listed(state: State, names: list[str]) -> Iterator[None]:
+    """Removes jobs from the end of a list, and from the state unless they are already gone."""
     while names:
         yield from _remove_runs(state, names[-1])
-        job = names.pop()
-        state.pauses.pop(job, None)
-        drop_job(state, job)
-        if not names:
-            del cache[namespace]
-        yield
+        if (job := names.pop()) in state.jobs:
+            state.pauses.pop(job, None)
+            drop_job(state, job)
+            yield
 
 
 def _remove_runs(state: State, job: str) -> Iterator[None]:

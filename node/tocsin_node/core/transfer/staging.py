@@ -65,17 +65,26 @@ def verify(state: State, epoch: int, digest: bytes) -> Rejected | None:
     try:
         manifest = msgspec.msgpack.decode(transfers.pieces[last], type=Manifest)
     except msgspec.DecodeError:
-        why = "it cannot read the copy; run the same release on all nodes"
+        message = _cannot_take(state, "it cannot read the copy; run the same release on all nodes")
     else:
         if manifest.schema != state.schema:
             return _other_schema(state, manifest)
-        why = _incompatible(state, manifest) or _no_room(state, manifest)
-    if why:
-        message = f"shard {state.sharding.shard_id} cannot take the move: {why}"
+        message = refusal(state, manifest)
+    if message:
         return Rejected(Reason.SHARD_REFUSED, message)
     del transfers.pieces[last]
     transfers.put(replace(transfer, count=transfer.count - 1, manifest=manifest))
     return None
+
+
+def refusal(state: State, manifest: Manifest) -> str:
+    """Why this shard cannot accept the data that a manifest describes; "" if it can."""
+    why = _incompatible(state, manifest) or _no_room(state, manifest)
+    return why and _cannot_take(state, why)
+
+
+def _cannot_take(state: State, why: str) -> str:
+    return f"shard {state.sharding.shard_id} cannot take the move: {why}"
 
 
 def discard(state: State, epoch: int) -> None:

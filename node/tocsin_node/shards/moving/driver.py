@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 
 from tocsin_node.core import transfer
 from tocsin_node.core.command import (
@@ -25,8 +26,9 @@ from tocsin_node.core.command import (
 from tocsin_node.core.model import AttemptOutcome, BulkOperation, Lease, WideKind, namespace_of
 from tocsin_node.core.movement import Departure, MoveState, Step
 from tocsin_node.core.moving import departures
-from tocsin_node.core.result import Reason, Rejected, Result
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.lease import DRAINING
+from tocsin_node.core.rules.sharding.ties import Ties
 from tocsin_node.core.sharding import HOME
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.runtime.slicing import TimeSlice
@@ -40,6 +42,8 @@ TRIES = 3
 STALLED_MS = 30_000
 LOOK_MS = 1_000  # interval between lease scans while waiting
 CLOCK_WAIT_MS = 20  # while the target's cluster time is behind the seal's
+RECHECK_BYTES = 8 << 20  # copied between two checks of the hosts' disks and memory
+PURGED_JOBS = 500  # named in one step of the purge
 NAMED_MAX = 5  # most runs named in the message of a failed move
 
 log = logging.getLogger(__name__)
@@ -66,6 +70,7 @@ class Driver(LeaderLoop):
         self._progress_ms = 0  # when the driver last waited on purpose, or copied further
         self._furthest = 0, 0  # an epoch, and the most pieces that one copy has reached
         self._logged: Departure | None = None  # whose delay has been logged
+        self._unpurged: tuple[int, dict[str, list[str]]] = 0, {}  # an epoch, and jobs by namespace
         site.subscribe(self._on_entry)
 
     def _on_entry(self) -> None:
@@ -106,7 +111,7 @@ class Driver(LeaderLoop):
             case Step.RELEASED:
                 await self._activate(departure)
             case Step.PURGING:
-                await self._advance(departure, Step.PURGING)
+                await self._purge(departure)
             case Step.PURGED:
                 await self._end(departure)
             case Step.ABORTED:
@@ -122,6 +127,8 @@ class Driver(LeaderLoop):
         # First, so that no run is delayed for a target that is down.
         command = BeginArrival(departure.epoch, departure.namespaces, self._shard_id)
         await self._ask_target(departure, command)
+        if obstacle := await self._site.obstacle(departure.namespaces, departure.target):
+            raise _Failed(obstacle)
         await self._advance(departure, Step.QUIET)
 
     async def _should_wait(self, departure: Departure) -> bool:
@@ -198,13 +205,16 @@ class Driver(LeaderLoop):
 
     async def _copy(self, departure: Departure) -> None:
         """Copies all pieces from the start, because two exports can differ by evicted history."""
+        time_slice, ties = TimeSlice(self._site), Ties(self._site.state)
+        await time_slice.run(ties.scan())  # a sealed namespace gains no ties during the pauses
+        if (refused := departures.tie_refusal(ties, departure.namespaces)) is not None:
+            raise _Failed(refused.message)
         pieces = transfer.export(self._site.state, departure.namespaces)
-        digest, number, time_slice = b"", 0, TimeSlice(self._site)
+        digest, number, copied = b"", 0, 0
         while self._is_current(departure):  # after an abort the data changes again
             piece = next(pieces, None)
             if piece is None:
-                await self._ask_target(departure, VerifyArrival(departure.epoch, digest))
-                await self._advance(departure, Step.RELEASED)
+                await self._release(departure, digest)
                 return
             if piece:
                 await self._ask_target(departure, StagePiece(departure.epoch, number, piece))
@@ -212,9 +222,33 @@ class Driver(LeaderLoop):
                 if (departure.epoch, number) > self._furthest:
                     self._furthest = departure.epoch, number
                     self._progress_ms = self._site.now_ms()
+                copied += len(piece)
+                if copied % RECHECK_BYTES < len(piece):
+                    await self._require_room(departure, copied)
             await time_slice.pause_if_expired()
 
-    async def _ask_target(self, departure: Departure, command: ShardCommand) -> None:
+    async def _require_room(self, departure: Departure, copied: int) -> None:
+        if lack := await self._site.lack_of_room(departure.namespaces, departure.target, copied):
+            raise _Failed(lack)
+
+    async def _release(self, departure: Departure, digest: bytes) -> None:
+        """Releases the namespaces once the target has verified the copy and can activate it."""
+        last_try_ms = self._site.elapsed_ms() + STALLED_MS  # cluster time may stand still
+        while self._is_current(departure):
+            verified = await self._ask_target(departure, VerifyArrival(departure.epoch, digest))
+            time_ms = verified.value  # None below schema 7
+            if not isinstance(time_ms, int) or time_ms > departure.seal_time_ms:
+                await self._advance(departure, Step.RELEASED)
+                return
+            behind_ms = departure.seal_time_ms - time_ms
+            if self._site.elapsed_ms() + behind_ms >= last_try_ms:
+                raise _Failed(
+                    f"the cluster time of shard {departure.target} is {behind_ms / 1_000:g} s "
+                    f"behind that of shard {self._shard_id}; see tocsin cluster status"
+                )
+            await self._wake.wait(max(CLOCK_WAIT_MS, behind_ms))
+
+    async def _ask_target(self, departure: Departure, command: ShardCommand) -> Applied:
         """Sends the target a step before the release, which it may refuse or fail to answer."""
         try:
             result = await self._site.execute(departure.target, command)
@@ -229,6 +263,7 @@ class Driver(LeaderLoop):
             raise _Failed(f"no progress for {STALLED_MS // 1_000} s: {error}") from error
         if isinstance(result, Rejected):
             raise _Failed(result.message)
+        return result
 
     # -- after the decision ------------------------------------------------------------------------
 
@@ -241,7 +276,27 @@ class Driver(LeaderLoop):
             await asyncio.sleep(CLOCK_WAIT_MS / 1_000)
         elif result.value:
             await self._report_early(departure, MoveState.MOVED)
-            await self._advance(departure, Step.PURGING)
+            await self._purge(departure)
+
+    async def _purge(self, departure: Departure) -> None:
+        """Takes one step. It names the next jobs, so that no replica has to scan for them."""
+        state, names = self._site.state, list[str]()
+        if state.schema >= 7:
+            if self._unpurged[0] != departure.epoch:
+                self._unpurged = departure.epoch, await self._jobs_of(departure.namespaces)
+            names = self._unpurged[1][departure.namespaces[departure.purged_count]]
+            while names and names[-1] not in state.jobs:
+                names.pop()
+        jobs = tuple(names[-PURGED_JOBS:])
+        await self._propose(AdvanceDeparture(departure.epoch, Step.PURGING, departure.tries, jobs))
+
+    async def _jobs_of(self, namespaces: Iterable[str]) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {namespace: [] for namespace in namespaces}
+        async for names in TimeSlice(self._site).parts(list(self._site.state.jobs), 1_000):
+            for name in names:
+                if (own := found.get(namespace_of(name))) is not None:
+                    own.append(name)
+        return found
 
     async def _discard(self, departure: Departure) -> None:
         command = DiscardArrival(departure.epoch, self._shard_id)

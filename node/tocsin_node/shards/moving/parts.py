@@ -12,6 +12,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.group import RaftGroup
 from tocsin_node.leader.leases import CHECKS_MAX
 from tocsin_node.shards.moving.announcer import Announcer
+from tocsin_node.shards.moving.checks import MoveChecks
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.moving.service import MoveService
 from tocsin_node.shards.moving.site import NoAnswer
@@ -25,7 +26,7 @@ STOP_S = 2.0  # two heartbeats, in which a worker learns that it must stop a han
 def add_moves(
     group: RaftGroup, peers: Peers, procedures: Procedures, service: ShardService
 ) -> None:
-    site = _NodeSite(group, peers)
+    site = _NodeSite(group, peers, MoveChecks(group.replica, peers, procedures))
     group.leadership.add(Announcer(site))
     group.leadership.add(Driver(site))
     MoveReporter(group.replica, procedures)
@@ -39,10 +40,12 @@ def add_moves(
 class _NodeSite:
     """Implements `Site`."""
 
-    def __init__(self, group: RaftGroup, peers: Peers) -> None:
+    def __init__(self, group: RaftGroup, peers: Peers, checks: MoveChecks) -> None:
         self._replica, self._leases, self._peers = group.replica, group.leases, peers
         self.now_ms = group.replica.clock.now_ms
         self.elapsed_ms = group.replica.clock.elapsed_ms
+        self.obstacle = checks.obstacle
+        self.lack_of_room = checks.lack_of_room
 
     @property
     def state(self) -> State:

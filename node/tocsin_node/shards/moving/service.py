@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -14,17 +14,19 @@ from tocsin_node.admission.fields import QUEUE_ALLOWED
 from tocsin_node.core.command import AbortDeparture, BeginMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.moving import home
-from tocsin_node.core.rules.sharding import exclusive
+from tocsin_node.core.rules.sharding import exclusive, fence_ties
 from tocsin_node.core.rules.sharding.old_workers import old_worker_queues
 from tocsin_node.core.sharding import HOME, SHARDS_MAX
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.context import CallContext
-from tocsin_node.shards.moving import balance, survey
+from tocsin_node.shards.moving import balance, checks, survey
 from tocsin_node.shards.moving.announcer import announcement
 from tocsin_node.shards.moving.balance import Group
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers
+from tocsin_node.shards.routing.placing import ADOPT
 
 PROGRESS_TIMEOUT_S = 1.0
 RESPONSE_BYTES_MAX = 3 << 20  # a longer list or plan is cut short
@@ -65,6 +67,9 @@ class MoveService:
             move.state = shard_pb2.MOVE_STATE_DONE
             return shard_pb2.MoveNamespacesResponse(move=move)
         source = self._source_of(left)
+        prefixed = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
+        granted = {other for name in left for other in prefixed.get(name, ())}
+        await self._complete_placements(source, sorted(granted), context)
         group = await self._peers.call(source, survey.TIED, left, timeout_s=_timeout_s(context))
         if source == HOME and not request.allow_older_workers:
             self._refuse_if_older_workers(group.ties)
@@ -74,11 +79,34 @@ class MoveService:
         )
         if (refused := home.cannot_begin(self._replica.state, command)) is not None:
             raise status.of_rejected(refused)
+        await self._refuse_if_obstacle(command, context)
         if request.validate_only:
             return shard_pb2.MoveNamespacesResponse(move=_planned(group, source, target))
         epoch = (await self._replica.execute(command, timeout=context.timeout_s())).value
         assert isinstance(epoch, int)
         return shard_pb2.MoveNamespacesResponse(move=_message(self._find(epoch)))
+
+    async def _complete_placements(
+        self, shard: int, namespaces: Iterable[str], context: CallContext
+    ) -> None:
+        """Has a shard adopt those namespaces that home placed there. It may have missed some."""
+        if shard == HOME:
+            return
+        placements = map(self._replica.state.sharding.directory.get, namespaces)
+        async for part in TimeSlice(self._replica.clock).parts(placements, NAMESPACES_MAX):
+            if own := [each for each in part if each is not None and each.shard == shard]:
+                await self._peers.call(shard, ADOPT, own, timeout_s=_timeout_s(context))
+
+    async def _refuse_if_obstacle(self, move: BeginMove, context: CallContext) -> None:
+        request, timeout_s = (list(move.namespaces), move.target), _timeout_s(context) * 2 / 3
+        try:
+            found = await self._peers.call(
+                move.source, checks.OBSTACLE, request, timeout_s=timeout_s
+            )
+        except RequestError:
+            return  # the source checks again before it delays any run
+        if found:
+            raise RequestError("SHARD_REFUSED", f"the move cannot start: {found}")
 
     def _source_of(self, namespaces: list[str]) -> int:
         by_shard = {home.shard_of(self._replica.state, name): name for name in namespaces}
@@ -142,6 +170,8 @@ class MoveService:
         shards = [shard.id for shard in state.sharding.active()]
         if len(shards) == 1:
             return shard_pb2.PlanBalanceResponse()
+        for shard in emptied:
+            await self._complete_placements(shard, list(state.sharding.directory), context)
         found = await asyncio.gather(
             *(
                 self._peers.call(n, survey.GROUPS, n in emptied, timeout_s=context.timeout_s())

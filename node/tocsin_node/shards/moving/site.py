@@ -31,5 +31,11 @@ class Site(Protocol):
     async def execute(self, shard: int, command: ShardCommand) -> Result:
         """Proposes a command to any shard. Raises NoAnswer within a few seconds."""
 
+    async def obstacle(self, namespaces: Sequence[str], target: int) -> str:
+        """What would stop a move from this shard; "" if nothing is known to."""
+
+    async def lack_of_room(self, namespaces: Sequence[str], target: int, copied: int) -> str:
+        """Why a host cannot take the rest of a move after this many bytes; "" if all can."""
+
     async def end_leases(self, reports: Sequence[Complete]) -> None:
         """Stops these attempts on their workers, and applies the reports."""

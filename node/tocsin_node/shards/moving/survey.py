@@ -7,7 +7,7 @@ from collections import Counter
 from tocsin_node.core.model import DAY_MS, Job, namespace_of
 from tocsin_node.core.movement import Step
 from tocsin_node.core.moving import departures
-from tocsin_node.core.rules.sharding import ties
+from tocsin_node.core.rules.sharding.ties import Ties
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.replica import Replica
@@ -50,16 +50,22 @@ class MoveReporter:
 
     async def _tied(self, namespaces: list[str]) -> Group:
         await self._replica.engine.read_barrier()
-        return self._group(ties.tied(self._replica.state, namespaces), Counter())
+        return self._group((await self._ties()).tied(namespaces), Counter())
+
+    async def _ties(self) -> Ties:
+        ties = Ties(self._replica.state)
+        await TimeSlice(self._replica.clock).run(ties.scan())
+        return ties
 
     async def _groups(self, with_empty: bool) -> list[Group]:
         await self._replica.engine.read_barrier()
         state, clock = self._replica.state, self._replica.clock
         runs, time_slice = _RunCounter(state, clock.now_ms()), TimeSlice(clock)
         await time_slice.run(runs.scan(list(state.jobs.values())))
+        ties = await self._ties()
         known = {*state.jobs_by_namespace, *(state.sharding.ownership if with_empty else ())}
         found: list[Group] = []
-        for tied in ties.groups(state, sorted(filter(state.sharding.owns, known))):
+        for tied in ties.groups(sorted(filter(state.sharding.owns, known))):
             found.append(self._group(tied, runs.by_namespace))
             await time_slice.pause_if_expired()
         return found

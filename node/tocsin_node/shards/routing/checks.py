@@ -36,13 +36,18 @@ class OwnershipChecks:
                 # The first job of a new namespace is validated by the shard that it is tied to.
                 named = [each for each in named if state.sharding.hint(each) is not None]
             epochs = self._begin(named, context)
+            is_read = method.effect is Effect.READ or only_validates
             try:
                 response = await handler(request, context)
             except (RequestError, Refused) as error:
                 if getattr(error, "reason", "") not in ("OUTCOME_UNKNOWN", "PERMISSION_DENIED"):
                     self._confirm(epochs, context)
                 raise
-            if method.effect is Effect.READ or only_validates:
+            except LookupError:  # a move may have deleted a record while the handler paused
+                if is_read:
+                    self._confirm(epochs, context)
+                raise
+            if is_read:
                 self._confirm(epochs, context)
             return response
 
@@ -58,7 +63,7 @@ class OwnershipChecks:
                 async for frame in frames:
                     self._confirm(epochs, context)
                     yield frame
-            except RequestError:
+            except (RequestError, LookupError):
                 self._confirm(epochs, context)
                 raise
 

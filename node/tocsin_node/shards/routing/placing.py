@@ -51,7 +51,7 @@ PLACE = Procedure("place", list[Wish], dict[str, int])
 LOCATE = Procedure("locate", list[str], dict[str, int])  # also completes a placement
 FIND = Procedure("find", list[str], dict[str, int], any_node=True)
 TIED_SHARD = Procedure("tied-shard", Wish, int)  # home if it has a shard, or no tie
-_ADOPT = Procedure("adopt", list[Placement], bool)
+ADOPT = Procedure("adopt", list[Placement], bool)
 _LOAD = Procedure("placement-load", bool, int)
 
 
@@ -67,7 +67,7 @@ class Placing:
         procedures.add(LOCATE, self._locate)
         procedures.add(FIND, self.find)
         procedures.add(TIED_SHARD, self._tied_shard)
-        procedures.add(_ADOPT, self._adopt)
+        procedures.add(ADOPT, self._adopt)
         procedures.add(_LOAD, self._load)
 
     async def find(self, namespaces: list[str]) -> dict[str, int]:
@@ -96,7 +96,7 @@ class Placing:
 
     async def _hand_over(self, shard: int, placements: list[Placement]) -> None:
         with contextlib.suppress(RequestError):  # the caller's own call to that shard reports it
-            await self._peers.call(shard, _ADOPT, placements, timeout_s=LOAD_TIMEOUT_S)
+            await self._peers.call(shard, ADOPT, placements, timeout_s=LOAD_TIMEOUT_S)
 
     async def _place(self, wishes: list[Wish]) -> dict[str, int]:
         namespaces = [wish.namespace for wish in wishes]

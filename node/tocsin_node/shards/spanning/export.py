@@ -128,24 +128,21 @@ class ShardExport:
         start, state = msgspec.convert(position, Cursor), self._replica.state
         response, keys, scanned = ExportRunsResponse(caught_up=True), list[Key](), start.after
         for count, (key, run) in enumerate(self._order.after(start.after)):
-            if count % CHECK_EVERY == 0:
+            if run is not None:
+                fits = count < _export.SCANNED_MAX or scanned == start.after
+                held = parent.holds(run.job)
+                if fits and held and wanted.matches(run, state.spec_of(run)):
+                    proto = _convert.run(state, run)
+                    if fits := page.takes(proto.ByteSize()):
+                        response.runs.append(proto)
+                        keys.append(key)
+                if not fits:
+                    response.caught_up, index = False, scanned[1] - 1
+                    break
+                # A cursor must not name a run that the caller may not see.
+                scanned = key if held else max(scanned, (key[0], key[1], ""))
+            if count % CHECK_EVERY == 0:  # last, because a pause may delete the run and its job
                 await pace.pause_if_expired()
-            if run is None:
-                continue
-            fits, held = (
-                count < _export.SCANNED_MAX or scanned == start.after,
-                parent.holds(run.job),
-            )
-            if fits and held and wanted.matches(run, state.spec_of(run)):
-                proto = _convert.run(state, run)
-                if fits := page.takes(proto.ByteSize()):
-                    response.runs.append(proto)
-                    keys.append(key)
-            if not fits:
-                response.caught_up, index = False, scanned[1] - 1
-                break
-            # A cursor must not name a run that the caller may not see.
-            scanned = key if held else max(scanned, (key[0], key[1], ""))
         response.gap, mark = self._gap(parent, start.marks)
         return response, Notes(keys, scanned, mark._replace(end_index=index + 1))
 

@@ -121,12 +121,19 @@ class Parts:
             return response
 
         handler = self._guard.protect(method, self._queue.wrap(method, read))
-        response = await handler(request_type(method).FromString(part.request), context)
-        if _version(replica.state) != version:
-            raise moving(replica.config.shard_id)
+        try:
+            response = await handler(request_type(method).FromString(part.request), context)
+        except LookupError:  # a move may have deleted a record while the handler paused
+            self._require(version)
+            raise
+        self._require(version)
         shards = sorted({*shards, *active_shards(replica.state)})
         owned = sorted(filter(replica.state.sharding.owns, viewed(context.caller) or ()))
         return Answer(response.SerializeToString(), notes, version, shards, time_ms, owned)
+
+    def _require(self, version: Version) -> None:
+        if _version(self._replica.state) != version:
+            raise moving(self._replica.config.shard_id)
 
     async def _confirmed_version(self, timeout_s: float) -> Version:
         await self._replica.engine.read_barrier(timeout=timeout_s)

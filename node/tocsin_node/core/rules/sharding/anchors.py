@@ -11,7 +11,8 @@ picks the anchor and opens the queue again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -25,14 +26,29 @@ from tocsin_node.core.store.state import State
 
 def users(state: State, queues: Iterable[str]) -> dict[str, set[str]]:
     """By queue, the namespaces of this shard with a job or an unfinished run in it."""
-    found = {queue: set(state.links.queue_jobs.get(queue, ())) for queue in queues}
+    found: dict[str, set[str]] = {queue: set() for queue in queues}
+    deque(find_users(state, found), maxlen=0)
+    return found
+
+
+def find_users(state: State, found: dict[str, set[str]]) -> Iterator[None]:
+    """Fills in `users` for the queues in `found`, in short steps."""
+    for queue, names in found.items():
+        names.update(state.links.queue_jobs.get(queue, ()))
+        yield
     # Only a run of an older job version can be in a different queue from its job.
-    if found and any(past.spec.queue in found for past in state.versions.each()):
-        for run in map(state.runs.__getitem__, (*state.unfinished(), *state.families.started)):
-            if run.template.queue in found:
-                found[run.template.queue].add(namespace_of(run.job))
+    for past in list(state.versions.each()) if found else ():
+        if past.spec.queue in found:
+            for run in map(state.runs.get, [*state.unfinished(), *state.families.started]):
+                if run is not None and run.template.queue in found:
+                    found[run.template.queue].add(namespace_of(run.job))
+                yield
+            break
+        yield
     # Leave out namespaces that have moved to another shard but whose data is not deleted yet.
-    return {queue: set(filter(state.sharding.holds, names)) for queue, names in found.items()}
+    for queue, names in found.items():
+        found[queue] = set(filter(state.sharding.holds, names))
+        yield
 
 
 def is_limited(state: State, queue: str) -> bool:

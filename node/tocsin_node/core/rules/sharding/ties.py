@@ -19,58 +19,75 @@ from tocsin_node.core.store.links import foreign_jobs
 from tocsin_node.core.store.state import State
 
 
+class Ties:
+    """The ties between this shard's namespaces. Exhaust `scan` before asking about them."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._neighbours: dict[str, list[tuple[str, str]]] = defaultdict(list)
+
+    @classmethod
+    def scanned(cls, state: State) -> Ties:
+        """Finds the ties without a pause."""
+        ties = cls(state)
+        deque(ties.scan(), maxlen=0)
+        return ties
+
+    def scan(self) -> Iterator[None]:
+        """Finds the ties in short steps. It sees every tie that lasts until the last step."""
+        for tie in _ties(self._state):
+            if tie is not None:
+                self._neighbours[tie.one].append((tie.other, tie.reason))
+                self._neighbours[tie.other].append((tie.one, tie.reason))
+            yield
+
+    def tied(self, namespaces: Iterable[str]) -> dict[str, str]:
+        """Returns the given namespaces, plus all others in this shard that must move with them.
+
+        Returns:
+            For each namespace, why it was added. The reason is empty for those that were given.
+        """
+        found = dict.fromkeys(namespaces, "")
+        queue = deque(found)
+        while queue:
+            for other, reason in sorted(self._neighbours.get(queue.popleft(), ())):
+                if other not in found:
+                    found[other] = reason
+                    queue.append(other)
+        # Leave out tied namespaces that this shard does not have. One that was granted a fence
+        # prefix may have no shard yet; it will later be assigned to the shard of its ties.
+        holds = self._state.sharding.holds
+        return {name: why for name, why in found.items() if not why or holds(name)}
+
+    def groups(self, namespaces: Iterable[str]) -> Iterator[dict[str, str]]:
+        """Yields each group of namespaces that must move together, with the reason for each tie."""
+        seen = set[str]()
+        for namespace in namespaces:
+            if namespace not in seen:
+                group = self.tied([namespace])
+                seen.update(group)
+                yield group
+
+
 def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
-    """Returns the given namespaces, plus all others in this shard that must move with them.
-
-    Returns:
-        For each namespace, why it was added. The reason is empty for those that were given.
-    """
-    return _closure(state, _neighbours(state), namespaces)
+    """`Ties.tied`, without a pause."""
+    return Ties.scanned(state).tied(namespaces)
 
 
-def groups(state: State, namespaces: Iterable[str]) -> Iterator[dict[str, str]]:
-    """Yields each group of namespaces that must move together, with the reason for each tie."""
-    neighbours, seen = _neighbours(state), set[str]()
-    for namespace in namespaces:
-        if namespace not in seen:
-            group = _closure(state, neighbours, [namespace])
-            seen.update(group)
-            yield group
-
-
-def _neighbours(state: State) -> dict[str, list[tuple[str, str]]]:
-    neighbours: dict[str, list[tuple[str, str]]] = defaultdict(list)
-    for one, other, reason in _ties(state):
-        neighbours[one].append((other, reason))
-        neighbours[other].append((one, reason))
-    return neighbours
-
-
-def _closure(
-    state: State, neighbours: dict[str, list[tuple[str, str]]], namespaces: Iterable[str]
-) -> dict[str, str]:
-    found = dict.fromkeys(namespaces, "")
-    queue = deque(found)
-    while queue:
-        for other, reason in sorted(neighbours.get(queue.popleft(), ())):
-            if other not in found:
-                found[other] = reason
-                queue.append(other)
-    # Leave out tied namespaces that this shard does not have. One that was granted a fence prefix
-    # may have no shard yet; it will later be assigned to the shard of those it is tied to.
-    return {name: why for name, why in found.items() if not why or state.sharding.holds(name)}
-
-
-def _ties(state: State) -> Iterator[Tie]:
-    for one, other in state.links.pairs:
+def _ties(state: State) -> Iterator[Tie | None]:
+    """Yields None between ties, so that the caller can pause. The state may change meanwhile."""
+    for one, other in list(state.links.pairs):
         yield Tie(one, other, f"a job of {one} depends on a job of {other}")
-    for rerun in filter(None, map(state.reruns.get, state.wide_active)):
+    for rerun in list(filter(None, map(state.reruns.get, state.wide_active))):
         first = rerun.jobs[0].job
         for part in rerun.jobs[1:]:
             reason = f"a backfill of {first} also runs {part.job}"
             yield Tie(namespace_of(first), namespace_of(part.job), reason)
-    for queue, users in anchors.users(state, state.sharding.anchors).items():
-        hub = state.sharding.anchors[queue].namespace
+    hubs = {queue: anchor.namespace for queue, anchor in state.sharding.anchors.items()}
+    by_queue: dict[str, set[str]] = {queue: set() for queue in hubs}
+    yield from anchors.find_users(state, by_queue)
+    for queue, users in by_queue.items():
+        hub = hubs[queue]
         hub = hub if hub and state.sharding.holds(hub) else min(users, default="")
         for user in users:
             yield Tie(hub, user, f"{hub} and {user} share the limit of queue {queue}")
