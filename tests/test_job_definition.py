@@ -93,7 +93,7 @@ SAMPLES = {
             }
         ]
     },
-    "parts": {"parts": {"count": 16}, "max_parallel": 4, "tolerate": 2},
+    "parts": {"parts": {"count": 16}, "max_parallel": 4, "tolerate": 2, "stop_on_failure": True},
     "named parts": {"parts": {"names": ["eu", "2024"]}},
     "hosts": {"each_host": {"labels": {"role": "web"}}, "host_wait": "81s", "jitter": "82s"},
     "labels": {"labels": {"team": "pay"}},

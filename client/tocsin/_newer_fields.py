@@ -39,7 +39,13 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
             "max_queued_requests",
         ),
     },
-    7: {"Need": ("same_day",), "Param": ("today_zone",)},
+    7: {
+        "Job": ("stop_on_failure",),
+        "TriggerJobRequest": ("only",),
+        "TriggerJobLaterRequest": ("only",),
+        "Need": ("same_day",),
+        "Param": ("today_zone",),
+    },
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

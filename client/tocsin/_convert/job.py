@@ -54,7 +54,7 @@ _COMMON = (
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
     *("needs", "needs_timeout"),
-    *("max_parallel", "tolerate", "host_wait"),
+    *("max_parallel", "tolerate", "host_wait", "stop_on_failure"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -211,6 +211,7 @@ def from_job(message: job_pb2.Job) -> Job:
         each_host=dict(message.each_host.labels) or message.HasField("each_host"),
         max_parallel=message.max_parallel,
         tolerate=message.tolerate,
+        stop_on_failure=message.stop_on_failure,
         host_wait=optional_duration(message, "host_wait") or None,
         held=message.held,
         resume_time=optional_time(message, "resume_time"),

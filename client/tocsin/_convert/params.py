@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from tocsin import _values
@@ -73,3 +73,12 @@ def put_input(
         trigger.args = _values.encode_arguments(args).decode()
     if env:
         trigger.env.update(env)
+
+
+def to_only(only: Iterable[str | int]) -> list[str]:
+    """The parts or hosts of a partial run. An empty choice is refused, as it would run them all."""
+    if isinstance(only, str | bytes) or not isinstance(only, Iterable):
+        raise TypeError(f"only must be a list of parts or hosts, not {type(only).__name__}")
+    if not (names := list(map(str, only))):
+        raise ValueError("only is empty; name a part or host, or leave it out to run them all")
+    return names

@@ -474,6 +474,12 @@ ATTRIBUTE_FIELDS = (
         default="none may fail",
     ),
     Field(
+        "stop_on_failure",
+        Flag(),
+        "Start no more parts or hosts of a run once more have failed than it tolerates.",
+        attribute="stop_on_failure",
+    ),
+    Field(
         "host_wait",
         DURATION,
         "How long to wait for an absent host, at most until the next occurrence.",

@@ -140,7 +140,7 @@ def list_(settings: Settings) -> None:
             Column("HANDLERS", lambda worker: ",".join(worker.handlers)),
             Column("LAST HEARTBEAT", lambda worker: shown_instant(worker.last_heartbeat_time)),
             Column("STATE", _state),
-            Column("HOST", lambda worker: worker.host, wide=True),
+            Column("HOST", lambda worker: worker.host, wide=not any(w.host for w in workers)),
             Column("SDK", lambda worker: worker.sdk, wide=True),
             Column("INSTANCE", lambda worker: worker.instance_id, wide=True),
         ],
@@ -149,6 +149,9 @@ def list_(settings: Settings) -> None:
         empty="no workers: start one with tocsin worker shell",
         spare=("LAST HEARTBEAT", "QUEUES"),
     )
+    if left_out := [worker.worker_id for worker in workers if worker.left_out_queues]:
+        names = ", ".join(left_out[:5]) + (", ..." if len(left_out) > 5 else "")
+        _output.note(f"warning: each_host jobs leave out workers without --host: {names}")
 
 
 @worker.command(short_help="Ask workers to finish their runs and exit.")

@@ -71,6 +71,7 @@ class JobFields(TypedDict, total=False):
     each_host: bool | Mapping[str, str]
     max_parallel: int
     tolerate: int
+    stop_on_failure: bool
     host_wait: timedelta | None
     start_deadline: timedelta | None
     max_concurrent_runs: int

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from tocsin import _convert
-from tocsin._convert.params import default_args, put_input
+from tocsin._convert.params import default_args, put_input, to_only
 from tocsin._items import items
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
@@ -401,6 +401,7 @@ class JobCalls(RunCalls):
         params: Mapping[str, Any] | None = None,
         args: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
+        only: Iterable[str | int] | None = None,
     ) -> AsyncTriggeredRun:
         """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
@@ -418,12 +419,14 @@ class JobCalls(RunCalls):
             params: Values for the parameters that the job declares. The others keep their defaults.
             args: Handler arguments to merge into the payload, which keeps its others.
             env: Variables to add to those of a job that runs a command.
+            only: Run only these parts or hosts, at most 100. Such a partial run starts no `after`
+                job, and does not count as a success of the job. Needs release 0.4.0 on every node.
 
         Raises:
             NotFound: The job does not exist.
             InvalidArgument: The name or request ID is invalid, the ID was used for a different
-                request, the payload is too large, `at` or `delay` is out of range, or a parameter
-                is unknown, missing or not allowed.
+                request, the payload is too large, `at` or `delay` is out of range, a parameter
+                is unknown, missing or not allowed, or the job lacks a part or host in `only`.
             NotAllowed: The token is invalid or lacks the operator role, or the editor role if
                 `payload`, `args` or `env` is given.
             Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
@@ -438,7 +441,8 @@ class JobCalls(RunCalls):
                 with the error's `request_id`.
             ConfigError: The process was forked after its parent had made a call.
             TypeError: An argument has the wrong type, such as a `payload` that is not bytes.
-            ValueError: `at` has no time zone, `delay` is not a duration, or both are given.
+            ValueError: `at` has no time zone, `delay` is not a duration, both are given, or `only`
+                is empty.
 
         Example:
             >>> run = client.trigger("report", payload=Job.json(region="eu"), request_id="order-7")
@@ -459,6 +463,8 @@ class JobCalls(RunCalls):
             request.traceparent, request.tracestate = trace
         if params or args or env:
             put_input(request, params, args, env)
+        if only is not None:
+            request.only.extend(to_only(only))
         await self._require_fields(request)
         if at is None and delay is None:
             run = await self._triggers.trigger(request, within=self.timeout)

@@ -73,7 +73,7 @@ class Triggers:
         return (
             self._is_supported
             and len(request.payload_override) <= LARGE_BYTES
-            and not (request.params or request.args or request.env)
+            and not (request.params or request.args or request.env or request.only)
             and self._pool.begins(request.request_id)
         )
 

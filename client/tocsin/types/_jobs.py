@@ -217,6 +217,8 @@ class Job:
         each_host: Runs a child on every host of the queue, or on those that have these labels.
         max_parallel: The most children of the job that run at once. 0 for no limit.
         tolerate: How many children of a run may fail while the run succeeds.
+        stop_on_failure: Start no more children of a run once more than `tolerate` have failed.
+            Running attempts finish, and the other children are cancelled.
         host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
@@ -309,6 +311,7 @@ class Job:
     max_parallel: int = 0
     tolerate: int = 0
     host_wait: timedelta | None = None
+    stop_on_failure: bool = False
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

@@ -65,6 +65,7 @@ class WorkerInfo:
         sdk: The name and version of its library.
         labels: The labels that it was started with.
         host: The name under which it has joined the roster, or empty.
+        left_out_queues: Its queues whose `each_host` jobs leave it out, as it has no host name.
         lost: It is disconnected but still holds leases. Its other details are unknown.
     """
 
@@ -80,3 +81,4 @@ class WorkerInfo:
     labels: Mapping[str, str]
     lost: bool = False
     host: str = ""
+    left_out_queues: Sequence[str] = ()

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2
 from tocsin_node.admission.errors import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED, duration_ms
-from tocsin_node.core.model import CHILDREN_MAX, DAY_MS, SECOND_MS, FanOut
+from tocsin_node.core.model import CHILDREN_MAX, DAY_MS, SECOND_MS, FanOut, Host
 
 NAMES_MAX = 1_000
 PART_CHARS_MAX = 63
 SELECTOR_MAX = 32
+CHOSEN_MAX = 100  # parts or hosts that a trigger names
 HOST_WAIT_MS = 600_000
 _LABEL = re.compile(r"[A-Za-z0-9._/:-]{1,63}")
+_PART_INDEX = re.compile(r"0|[1-9][0-9]{0,4}")
 
 
 def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int) -> FanOut | None:
@@ -31,9 +33,13 @@ def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int)
         elif value and not (has_parts or has_hosts):
             faults.add(f"{field}.{name}", "applies only with parts or each_host")
     if not (has_parts or has_hosts):
+        if job.stop_on_failure:
+            faults.add(f"{field}.stop_on_failure", "applies only with parts or each_host")
         return None
     _check_conflicts(job, field, faults)
-    limits = FanOut(max_parallel=job.max_parallel, tolerate=job.tolerate)
+    limits = FanOut(
+        max_parallel=job.max_parallel, tolerate=job.tolerate, stop_on_failure=job.stop_on_failure
+    )
     if has_parts:
         count, names = _parts(job.parts, f"{field}.parts", faults)
         if job.tolerate >= count > 0:
@@ -45,6 +51,33 @@ def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int)
         wait_ms = duration_ms(job.host_wait, where, faults, least=SECOND_MS, most=31 * DAY_MS)
     labels = _selector(job.each_host.labels, f"{field}.each_host.labels", faults)
     return replace(limits, labels=labels, host_wait_ms=wait_ms, jitter_ms=jitter_ms)
+
+
+def chosen(
+    fan_out: FanOut | None,
+    names: Sequence[str],
+    roster: Mapping[str, Host],
+    field: str,
+    faults: Violations,
+) -> tuple[str, ...]:
+    """Validates the parts or hosts of a partial run, given the hosts of its job's queue."""
+    if fan_out is None:
+        faults.add(field, "the job has neither parts nor each_host")
+        return ()
+    for at, name in enumerate(names):
+        if fan_out.names:
+            is_known = name in fan_out.names
+            allowed = f"one of the parts {', '.join(fan_out.names[:10])}"
+            allowed += ", ..." if len(fan_out.names) > 10 else ""
+        elif fan_out.count:
+            is_known = bool(_PART_INDEX.fullmatch(name)) and int(name) < fan_out.count
+            allowed = f"a part from 0 to {fan_out.count - 1}"
+        else:
+            is_known = name in roster and set(fan_out.labels).issubset(roster[name].labels)
+            allowed = "a host that the job selects; see tocsin host list"
+        if not is_known:
+            faults.expected(f"{field}[{at}]", name, allowed)
+    return tuple(sorted(set(names)))
 
 
 def _check_conflicts(job: job_pb2.Job, field: str, faults: Violations) -> None:

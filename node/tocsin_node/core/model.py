@@ -346,6 +346,7 @@ class FanOut(Record, frozen=True):
     host_wait_ms: int = 0
     # Each host's child is delayed by up to this long. The parent run is not delayed.
     jitter_ms: int = 0
+    stop_on_failure: Annotated[bool, Since(7)] = False  # see `children.is_stopped`
 
 
 class JobSpec(Record, frozen=True):
@@ -554,7 +555,7 @@ class Family(Record, frozen=True):
     hosts: tuple[str, ...] = ()
     # The index of the next child to create. It begins at 0 when the parent starts or is retried.
     created: int = 0
-    swept: int = 0  # while the parent is being cancelled: the index of the next child to cancel
+    swept: int = 0  # in a cancelled or stopped parent: the index of the next child to cancel
     unfinished: int = 0
     succeeded: int = 0
     failed: int = 0
@@ -566,6 +567,9 @@ class Family(Record, frozen=True):
     # True if a triggered run overtook this parent while the job was on hold (see `Pause`). The
     # parent's children then wait for that run.
     is_passed: Annotated[bool, Since(7)] = False
+    start_time_ms: Annotated[int, Since(7)] = 0
+    failed_names: Annotated[tuple[str, ...], Since(7)] = ()  # the first failed parts or hosts
+    omitted: Annotated[int, Since(7)] = 0  # parts in `count` that a partial run leaves out
 
 
 class Missed(Record, frozen=True):
@@ -612,11 +616,13 @@ class Origin(Record, frozen=True):
     child: Annotated[Child | None, Since(6)] = None
     # The arguments in `payload` that were copied from the job, and not given by the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
+    only: Annotated[tuple[str, ...], Since(7)] = ()  # a partial run's parts or hosts, sorted
 
     @property
     def input_bytes(self) -> int:
         """The bytes counted against the payload limit. A child shares its parent's input."""
-        return 0 if self.child else len(self.payload or b"") + len(self.params)
+        size = len(self.payload or b"") + len(self.params)
+        return 0 if self.child else size + sum(map(len, self.only)) if self.only else size
 
     @property
     def period(self) -> Period | None:

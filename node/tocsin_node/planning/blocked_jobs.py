@@ -110,7 +110,7 @@ class BlockedJobs:
         return None
 
     def _failure(self, name: str) -> Blocked | None:
-        last = last_finished(self._state, name)
+        last = last_finished(self._state, name, full_only=True)
         if last is None or last.state is not RunState.FAILED:
             return None
         root = self._causes.of_run(last, self._sees)

@@ -274,6 +274,24 @@ def queues(found: Iterable[Queue], workers: Sequence[WorkerInfo]) -> list[Findin
     ] or [Finding("queues", "cluster", "every active queue has a worker")]
 
 
+def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
+    """Warns of the workers that `each_host` jobs leave out."""
+    left_out: dict[str, list[str]] = {}
+    for worker in workers:
+        for queue in () if worker.draining else worker.left_out_queues:
+            left_out.setdefault(queue, []).append(worker.worker_id)
+    for queue, names in sorted(left_out.items()):
+        more = f" and {len(names) - 5} more" if len(names) > 5 else ""
+        yield Finding(
+            "hosts",
+            queue,
+            "its each_host jobs leave out the workers without a host name: "
+            f"{', '.join(names[:5])}{more}",
+            Level.WARNING,
+            'start each with --host "$(hostname)", or move it to another queue',
+        )
+
+
 def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Finding]:
     """Leaves out the runs of a queue that is already reported as having no worker."""
     unserved = {each.subject for each in earlier if each.level is not Level.OK}

@@ -89,11 +89,13 @@ def _survey_shards(
 def _survey_work(settings: Settings) -> Iterator[Finding]:
     with settings.client() as client:
         try:
-            queues = _checks.queues(client.list_queues(), client.list_workers())
+            found, workers = client.list_queues(), client.list_workers()
+            queues = _checks.queues(found, workers)
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
         yield from queues
+        yield from _checks.hosts(workers)
         try:
             yield from _checks.stalls(client.list_stalls(), queues)
         except ApiError as error:

@@ -134,6 +134,12 @@ def _needed_by(client: Client, name: str) -> list[str]:
     help="Set one variable of the command, and keep the others.  [repeatable]",
 )
 @click.option(
+    "--only",
+    multiple=True,
+    metavar="PART|HOST",
+    help="Run only this part or host. Such a partial run starts no `after` job.  [repeatable]",
+)
+@click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
@@ -176,6 +182,7 @@ def trigger(
     params: Mapping[str, str],
     args: Mapping[str, str],
     env: Mapping[str, str],
+    only: tuple[str, ...],
     payload: bytes | None,
     at: datetime | None,
     delay: timedelta | None,
@@ -189,6 +196,7 @@ def trigger(
     Examples:
       tocsin job trigger hello
       tocsin job trigger hello --delay 2h
+      tocsin job trigger rotate-logs --only web1
       tocsin job trigger billing/report --param region=us --wait --wait-timeout 5m
     """
     if wait_timeout is not None and not wait:
@@ -220,6 +228,7 @@ def trigger(
                 params=params,
                 args=arguments,
                 env=env,
+                only=only or None,
             )
         if run.due_time is not None and (at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")

@@ -246,6 +246,7 @@ def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
         "each host": hosts and f"{hosts}; waits {shown_duration(job.host_wait)} for an absent one",
         "max parallel": str(job.max_parallel or ""),
         "tolerate": str(job.tolerate or ""),
+        "stop on failure": "yes" if job.stop_on_failure else "",
     }
     return [(name, value) for name, value in fields.items() if value]
 

@@ -91,6 +91,7 @@ class TriggerJob(Command, frozen=True, tag=7):
     version: Annotated[int, Since(6)] = 0
     # The arguments in `payload` that were copied from the job, and not given by the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
+    only: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.only`
 
 
 class Fire(Command, frozen=True, tag=8):

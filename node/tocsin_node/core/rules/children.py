@@ -6,6 +6,9 @@ occurrences, results and history never see them.
 
 With `each_host`, a waiting child can be coalesced into a later run's child on the same host. That
 host is then "covered": the earlier parent waits for the later child, and uses its result.
+
+A partial run has children only for the parts or hosts that its trigger chose (`Origin.only`). It
+starts no dependant, and its success is not a success of its job.
 """
 
 from __future__ import annotations
@@ -15,7 +18,16 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import Family, JobSpec, Overlap, Run, RunState, changed
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    Attempt,
+    Family,
+    JobSpec,
+    Overlap,
+    Run,
+    RunState,
+    changed,
+)
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import holds, hosts
 from tocsin_node.core.store.state import State
@@ -25,6 +37,9 @@ CHILDREN_FAILED = "children-failed"
 NO_HOSTS = "no-hosts"
 HOST_ABSENT = "host-absent"
 REASON_CHARS_MAX = 300
+FAILED_NAMES_MAX = 10
+NAMES_CHARS_MAX = 200  # of the failed children's names in a reason
+STOPPED = "its parent stopped after a failure (stop_on_failure)"
 # Once a job has more started, unfinished parents than this, a parent stops waiting for later
 # children to cover its hosts, and counts those hosts as cancelled.
 COVERED_MAX = 500
@@ -39,6 +54,8 @@ def grant_refusal(state: State, run: Run) -> Rejected | None:
         return Rejected(Reason.NOT_READY, f"run {run.name} is a parent; only its children run")
     if state.runs[child.parent].stage.cancel_requested:
         return Rejected(Reason.NOT_READY, f"the parent of run {run.name} is being cancelled")
+    if is_stopped(state.runs[child.parent]):
+        return Rejected(Reason.NOT_READY, f"the parent of run {run.name} has stopped")
     # All grants in one log entry get the same fencing token. Two attempts of one run, or two
     # children that may not overlap on a host, need different tokens, and so different entries.
     if run.stage.last_token == state.index or (
@@ -46,6 +63,14 @@ def grant_refusal(state: State, run: Run) -> Rejected | None:
     ):
         return Rejected(Reason.BLOCKED, f"run {run.name} would share its token")
     return None
+
+
+def is_stopped(parent: Run) -> bool:
+    """Whether so many children have failed that `stop_on_failure` lets no attempt start."""
+    fan_out, family = parent.template.fan_out, parent.stage.family
+    if fan_out is None or family is None:
+        return False
+    return fan_out.stop_on_failure and family.failed > fan_out.tolerate
 
 
 def excluded_by(state: State, run: Run) -> str | None:
@@ -108,6 +133,13 @@ def _remaining_hosts(run: Run) -> Iterator[str]:
         yield run.origin.child.host
     elif (family := run.stage.family) is not None:
         yield from (name for at, name in enumerate(family.hosts) if not is_done(family, at))
+    else:
+        yield from run.origin.only
+
+
+def size(family: Family) -> int:
+    """How many children a parent has."""
+    return family.count - family.omitted
 
 
 def is_done(family: Family, index: int) -> bool:
@@ -158,6 +190,9 @@ def counted(state: State, run: Run) -> Iterator[Run]:
         if child.on_schedule and run.covers_count > 1 and state.schema >= 7:
             yield from _covered_parents(state, run, child.host)
         family = _with_result(family, index, run.state, f"{run.part_name}: {run.reason}")
+        if run.state is RunState.FAILED and state.schema >= 7:
+            names = (*family.failed_names, run.part_name)[:FAILED_NAMES_MAX]
+            family = replace(family, failed_names=names)
     if family.covered and state.run_indexes[run.job].held > COVERED_MAX and not family.unfinished:
         family = _without_covered(family)
     yield with_family(state, parent, family)
@@ -224,15 +259,18 @@ def with_family(state: State, parent: Run, family: Family) -> Run:
 
 def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
     assert parent.template.fan_out is not None, f"{parent.name} is no parent"
-    if family.count and family.succeeded == family.count:
-        return _SUCCEEDED, ""
+    count, partial = size(family), "partial run: " if parent.origin.only else ""
+    if count and family.succeeded == count:
+        return _SUCCEEDED, partial and partial + summary(family)
     if parent.cancel_requested:
         return RunState.CANCELLED, parent.reason
     if not (ended := family.succeeded + family.failed + family.cancelled):
         return RunState.FAILED, f"{NO_HOSTS}: no host of queue {parent.template.queue} matches"
-    text = summary(family)
-    if ended < family.count and state.schema >= 7:
-        text += f", {family.count - ended} left the roster"
+    text = partial + summary(family)
+    if ended < count and state.schema >= 7:
+        text += f", {count - ended} left the roster"
+    if family.cancelled and is_stopped(parent):
+        text += "; stopped early (stop_on_failure)"
     tolerated = parent.template.fan_out.tolerate if family.succeeded else 0
     if family.failed > tolerated:
         return RunState.FAILED, f"{CHILDREN_FAILED}: {text}; first: {family.problem}"
@@ -242,20 +280,33 @@ def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
 
 def summary(family: Family) -> str:
     """Describes the children's results, as in `13 of 16 parts succeeded, 1 failed`."""
-    text = f"{family.succeeded} of {family.count} {'hosts' if family.hosts else 'parts'} succeeded"
+    text = f"{family.succeeded} of {size(family)} {'hosts' if family.hosts else 'parts'} succeeded"
     counts = (
-        (family.failed, "failed"),
+        (family.failed, "failed" + _failed_names(family)),
         (family.cancelled, "cancelled"),
         (covered_count(family), "covered by a later run that has not ended"),
     )
     return ", ".join([text, *(f"{count} {word}" for count, word in counts if count)])
 
 
+def _failed_names(family: Family) -> str:
+    """Lists the failed children, as in ` (a, b and 3 more)`. `problem` names a single one."""
+    names = list(family.failed_names)
+    if family.failed < 2 or not names:
+        return ""
+    while len(names) > 1 and len(", ".join(names)) > NAMES_CHARS_MAX:
+        names.pop()
+    more = family.failed - len(names)
+    return f" ({', '.join(names)}{f' and {more} more' if more else ''})"
+
+
 def for_retry(family: Family | None) -> Family | None:
     """The `Family` of a retried parent. It keeps the count, the hosts and the successes so far."""
     if family is None or not family.count:
         return None
-    return Family(family.count, family.done, family.hosts, succeeded=family.succeeded)
+    return Family(
+        family.count, family.done, family.hosts, succeeded=family.succeeded, omitted=family.omitted
+    )
 
 
 def error_of(run: Run) -> tuple[str, str]:
@@ -263,3 +314,15 @@ def error_of(run: Run) -> tuple[str, str]:
     kind, _, message = run.reason.partition(": ")
     is_own = run.stage.family is not None and kind in (CHILDREN_FAILED, NO_HOSTS)
     return (kind, message) if is_own and run.state is RunState.FAILED else ("", "")
+
+
+def first_failure(state: State, parent: Run) -> tuple[Run, Attempt] | None:
+    """The first stored child that failed in an attempt, and that attempt.
+
+    The parent keeps no copy of the error, because only attempts count toward the limit on outputs.
+    """
+    for name in parent.stage.family.failed_names if parent.stage.family else ():
+        child = state.runs.get(parent.name + CHILD_MARK + name)
+        if child is not None and child.attempts and child.attempts[-1].end_index == child.end_index:
+            return child, child.attempts[-1]
+    return None

@@ -388,6 +388,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = replace(begins[0], params=command.params), begins[1]
     if command.default_args:
         begins = replace(begins[0], default_args=command.default_args), begins[1]
+    if command.only:
+        begins = replace(begins[0], only=command.only), begins[1]
     if command.trace is not None:
         begins = replace(begins[0], trace=command.trace), begins[1]
     if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:
@@ -410,7 +412,10 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if (command.version or job.template.params) and command.version != job.version:
         return checks.stale(job)
     refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
-    if refused is None and (size := len(command.payload or b"") + len(command.params)):
+    size = len(command.payload or b"") + len(command.params)
+    if command.only:
+        size += sum(map(len, command.only))
+    if refused is None and size:
         return capacity.refusal(state, shares.PAYLOADS, command.name, size)
     return refused
 

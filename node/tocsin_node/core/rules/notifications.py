@@ -44,6 +44,7 @@ WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no fur
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 
+_CUT = "[...] "
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
 _OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
 _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
@@ -181,10 +182,28 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         streak,
     )
     if run.stage.family is not None and (error := children.error_of(run))[0]:
-        event = replace(event, error_kind=error[0], error_message=error[1])
+        event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
         event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
     _make(state, _about(state, event, run))
+
+
+def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> Event:
+    """Follows a parent's summary with the end of a failed child's error, and names its attempt."""
+    if (failure := children.first_failure(state, parent)) is None:
+        return replace(event, error_message=summary)
+    child, last = failure
+    head = f"{summary}\n{child.part_name}: "
+    room, text = ERROR_CHARS_MAX - len(head), last.error_message
+    if len(text) > room:
+        text = _CUT + text[len(text) - room + len(_CUT) :]
+    return replace(
+        event,
+        attempt=child.attempt_count,
+        max_attempts=child.max_attempts,
+        token=last.token,
+        error_message=head + text if text else summary,
+    )
 
 
 def _about(state: State, event: Event, run: Run | None) -> Event:

@@ -74,11 +74,16 @@ def is_crowded(state: State, job: str) -> bool:
     return capacity.must_coalesce(state, namespace_of(job))
 
 
+def is_ending(parent: Run) -> bool:
+    """Whether a started parent's steps cancel children instead of creating them."""
+    return parent.cancel_requested or children.is_stopped(parent)
+
+
 def step_size(state: State, parent: Run) -> int:
     """The most children that a started parent's next step may create or cancel; 0 if none."""
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
-    if parent.cancel_requested:
+    if is_ending(parent):
         return min(STEP, family.count - family.swept)
     if family.created == family.count:
         return 0
@@ -101,6 +106,8 @@ def advance(state: State, command: AdvanceParent) -> Result:
     size = step_size(state, parent)
     if parent.cancel_requested:
         _cancel_step(state, parent, size)
+    elif children.is_stopped(parent):
+        _stop_step(state, parent, size)
     else:
         _create_step(state, parent, size)
     return Applied()
@@ -117,6 +124,10 @@ def _is_on_schedule(parent: Run) -> bool:
 
 def _family(state: State, parent: Run) -> Family:
     fan_out, targets = _fan_out(parent), tuple[str, ...]()
+    if only := parent.origin.only:
+        count = fan_out.count or len(only)
+        named = () if fan_out.count else only
+        return Family(count, bytes((count + 7) // 8), named, omitted=count - len(only))
     if not fan_out.count:
         joined_by_ms = parent.covers_to_ms if _is_on_schedule(parent) else parent.ready_time_ms
         targets = hosts.matching(state, parent.template.queue, fan_out.labels, joined_by_ms or 0)
@@ -129,6 +140,10 @@ def _label(parent: Run, family: Family, index: int) -> str:
     return names[index] if names else str(index)
 
 
+def _is_omitted(parent: Run, family: Family, index: int) -> bool:
+    return family.omitted > 0 and _label(parent, family, index) not in parent.origin.only
+
+
 def _create_step(state: State, parent: Run, size: int) -> None:
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
@@ -138,6 +153,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         create_time_ms=state.time_ms,
         create_index=state.index,
         payload=None,  # children use their parent's payload, so that it is stored only once
+        only=(),
         child=Child(parent.name, family.count),
     )
     stage = RunProgress(
@@ -146,6 +162,8 @@ def _create_step(state: State, parent: Run, size: int) -> None:
     is_named, made = bool(_fan_out(parent).names), 0
     for index in range(family.created, family.created + size):
         if family.succeeded and children.is_done(family, index):
+            continue
+        if _is_omitted(parent, family, index):
             continue
         label, origin, first = _label(parent, family, index), shared, stage
         if family.hosts:
@@ -188,6 +206,22 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
         run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(parent, family, index)}")
         if run is not None and not checks.ended(run):
             runs.cancel(state, run, parent.reason)
+
+
+def _stop_step(state: State, parent: Run, size: int) -> None:
+    """Cancels waiting children. `runs.settle` cancels a running one if its attempt is lost."""
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has not started"
+    # Beyond `created` there is no unfinished child.
+    last = min(family.swept + size, family.created)
+    swept = replace(family, swept=family.count if last == family.created else last)
+    parent = changed(parent, family=swept, revision=state.index)
+    put_run(state, parent)
+    _cancel_uncreated(state, parent, children.STOPPED)
+    for index in range(family.swept, last):
+        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(parent, family, index)}")
+        if run is not None and not checks.ended(run) and run.lease is None:
+            runs.cancel(state, run, children.STOPPED)
 
 
 def end_children(state: State, command: EndChildren) -> Result:
@@ -238,8 +272,11 @@ def _cancel_uncreated(state: State, parent: Run, reason: str) -> None:
     """Counts the children that a started parent has yet to create as cancelled."""
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
-    left = sum(not children.is_done(family, at) for at in range(family.created, family.count))
-    if left:
+    left = sum(
+        not (children.is_done(family, at) or _is_omitted(parent, family, at))
+        for at in range(family.created, family.count)
+    )
+    if left or (family.created < family.count and children.is_stopped(parent)):
         problem, cancelled = family.problem or reason, family.cancelled + left
         family = replace(family, created=family.count, cancelled=cancelled, problem=problem)
         runs.settle(state, children.with_family(state, parent, family))

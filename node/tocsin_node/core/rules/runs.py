@@ -150,6 +150,8 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
     own, index = state.run_indexes[run.job], state.index
     if own.active and state.pauses:
         holds.make_way(state, own, run)
+    if state.schema >= 7:
+        family = replace(family, start_time_ms=state.time_ms)
     run = changed(
         run, state=RunState.LEASED, family=family, last_token=index, reason="", revision=index
     )
@@ -517,11 +519,11 @@ def cannot_retry(
 def cannot_change_definition(state: State, run: Run) -> Reason | None:
     """Why a run cannot take its job's current definition; None if it can.
 
-    A run that was already divided into children must keep the same parts.
+    A run that is partial, or was already divided into children, must keep the same parts.
     """
     spec = state.jobs[run.job].template
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
-    if is_split and not children.may_take(state, run, spec):
+    if (is_split or run.origin.only) and not children.may_take(state, run, spec):
         return Reason.PARTS_CHANGED
     if state.schema < 7:
         return None
@@ -611,7 +613,8 @@ def cancel(state: State, run: Run, reason: str) -> None:
     run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
     if run.state is RunState.LEASED and run.stage.family is not None:
         # The children are cancelled afterwards, in batches (see parents.py).
-        run = children.with_family(state, run, run.stage.family)
+        # A stop has passed over the running ones, so start again from the first.
+        run = children.with_family(state, run, replace(run.stage.family, swept=0))
     elif run.lease is None:
         run = leases.finish(
             run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=reason
@@ -628,6 +631,12 @@ def settle(state: State, run: Run) -> None:
     put_run(state, run)
     if checks.ended(run):
         _after_end(state, run, state.run_indexes[run.job])
+    elif (
+        run.origin.child
+        and not run.lease
+        and children.is_stopped(state.runs[run.origin.child.parent])
+    ):
+        cancel(state, run, children.STOPPED)
     elif state.subscriptions:
         notifications.attempt_ended(state, run)
 
@@ -637,19 +646,23 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         for parent in children.counted(state, run):
             settle(state, parent)
         return
-    streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
+    # A partial run reports its failure like any other, but its success shows nothing about the job.
+    counts = not run.origin.only or run.stage.state is _FAILED
+    has_streak = counts and (state.streaks or run.stage.state is _FAILED)
+    streak = _count_streak(state, run) if has_streak else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
         if state.reruns:
             reruns.run_ended(state, run)
     elif run.job in state.retention.results:
         first_run_ended(state, run)
-    if state.dependants:
+    if state.dependants and not run.origin.only:
         dependants.start(state, run)
-    if state.subscriptions:
+    if state.subscriptions and counts:
         notifications.run_ended(state, run, streak)
     if own.watched:
-        alerts.set_back(state, run)
+        if counts:
+            alerts.set_back(state, run)
         overdue.run_ended(state, run)
         auto_pause.run_ended(state, run, streak)
     if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):

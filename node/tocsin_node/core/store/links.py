@@ -14,7 +14,7 @@ _queue_of = attrgetter("template.queue")
 class Links:
     """Counts derived from the jobs. The order of their keys differs after a snapshot load."""
 
-    __slots__ = ("pairs", "queue_jobs")
+    __slots__ = ("each_host_queues", "pairs", "queue_jobs")
 
     def __init__(self) -> None:
         # By queue, the number of jobs in each namespace, including deleted ones that still exist.
@@ -22,6 +22,7 @@ class Links:
         # How many references cross from one namespace to another. The key is the referring job's
         # namespace, then the namespace of the job that it refers to.
         self.pairs = Counter[tuple[str, str]]()
+        self.each_host_queues = Counter[str]()  # the number of `each_host` jobs on each queue
 
     def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:
         """Counts the queues of new jobs. `namespace` is their common namespace, or None."""
@@ -42,6 +43,12 @@ class Links:
             del users[namespace]
             if not users:
                 del self.queue_jobs[queue]
+
+    def count_each_host(self, spec: JobSpec, count: int) -> None:
+        if spec.is_each_host:
+            self.each_host_queues[spec.queue] += count
+            if not self.each_host_queues[spec.queue]:
+                del self.each_host_queues[spec.queue]
 
     def count_pairs(self, job: Job, count: int) -> None:
         for other in foreign_jobs(job.name, job.template):

@@ -333,10 +333,19 @@ LEAVE = {
 }
 
 
-def last_finished(state: State, name: str) -> Run | None:
-    """The stored run of a job that ended last."""
+def last_finished(state: State, name: str, *, full_only: bool = False) -> Run | None:
+    """The stored run of a job that ended last. A partial run counts only if it failed.
+
+    Args:
+        full_only: No partial run counts.
+    """
     own = state.run_indexes.get(name)
     if own is None:
         return None
-    newest = [state.runs[next(reversed(names))] for names in (own.failed, own.done) if names]
+    newest = []
+    for names, is_any in ((own.failed, not full_only), (own.done, False)):
+        for run in map(state.runs.__getitem__, reversed(names)):
+            if is_any or not run.origin.only:
+                newest.append(run)
+                break
     return max(newest, key=lambda run: run.end_index, default=None)

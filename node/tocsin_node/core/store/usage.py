@@ -97,7 +97,7 @@ class Usage:
         stage = run.stage
         if stage.attempts:
             self._remove_output(counter, run)
-        if run.origin.payload or run.origin.params:
+        if run.origin.payload or run.origin.params or run.origin.only:
             self.payloads.add(counter.scope[1], -run.origin.input_bytes)
         if stage.checkpoint:
             self.checkpoints.add(counter.scope[1], -len(stage.checkpoint))

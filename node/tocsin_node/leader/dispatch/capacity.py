@@ -13,6 +13,7 @@ from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope
 from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.children import passed_by
+from tocsin_node.core.rules.parents import is_ending
 from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
@@ -118,7 +119,7 @@ class Capacity:
             # shared a scope, a retry could be queued behind a pending child that is itself waiting
             # for that retry.
             return lanes if run.state is RunState.PENDING else children
-        if state.runs[child.parent].stage.cancel_requested or job in state.tombstones:
+        if is_ending(state.runs[child.parent]) or job in state.tombstones:
             return children
         if self.room_for(ticket, children) <= 0:
             return children

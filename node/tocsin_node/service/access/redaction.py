@@ -55,6 +55,8 @@ def _redact_run(run: run_pb2.Run) -> None:
     if run.HasField("event"):
         for event in (run.event, *run.event.events):
             event.ClearField("error_message")
+    if run.children.HasField("error"):
+        run.children.error.ClearField("message")
     for attempt in run.attempts:
         if attempt.HasField("error"):
             attempt.error.ClearField("message")

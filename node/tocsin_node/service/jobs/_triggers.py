@@ -18,7 +18,7 @@ from tocsin._convert.params import DEFAULT_ARGS_MAX
 from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations, due, params, refuse_field
+from tocsin_node.admission import RequestError, Violations, due, fan_out, params, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, shares
 from tocsin_node.core.compat import for_schema
@@ -247,7 +247,7 @@ class Triggers(ServiceBase):
         """
         made: list[Run | RequestError | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
-        if any(each.params or each.args or each.env for each in triggers):
+        if any(each.params or each.args or each.env or _only(each) for each in triggers):
             await self._fresh(False, context)  # input is validated against the current job
         time_slice = TimeSlice(self._replica.clock)
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
@@ -301,6 +301,10 @@ class Triggers(ServiceBase):
         body: tuple[object, ...] = name, payload, *when
         if has_input := bool(trigger.params or trigger.args or trigger.env):
             body += sorted(trigger.params.items()), trigger.args, sorted(trigger.env.items())
+        if only := _only(trigger):
+            if len(only) > fan_out.CHOSEN_MAX:
+                raise refuse_field("only", f"{len(only)} names", f"at most {fan_out.CHOSEN_MAX}")
+            has_input, body = True, (*body, "only", sorted(set(only)))
         key = self._key(context, method, request_id, faults, *body, namespace=namespace)
         faults.refuse_if_any()
         context.caller.require(Role.OPERATOR, namespace)
@@ -311,7 +315,7 @@ class Triggers(ServiceBase):
             # The trace is not part of the request key, because a retry may come from another span.
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
         if when or has_input:
-            self._require_schema(6)
+            self._require_schema(7 if only else 6)
         delay_ms, at_time_ms = when or (0, 0)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         job = self._replica.state.job(name)
@@ -329,7 +333,7 @@ class Triggers(ServiceBase):
     def _with_input(
         self, command: commands.TriggerJob, job: Job, trigger: Trigger, field: str
     ) -> commands.TriggerJob:
-        """Checks a trigger's parameters, and merges its arguments or variables into the payload."""
+        """Checks a trigger's input, and merges its arguments or variables into the payload."""
         if self._repeated(command.request) is not None:
             return command  # A repeat is not checked again, as the job may have changed.
         faults, spec, payload = Violations(), job.template, command.payload
@@ -348,6 +352,10 @@ class Triggers(ServiceBase):
                 spec, base, trigger.args, trigger.env, field=field, faults=faults
             )
             admission.payload(payload, where, faults, bytes_max=most)
+        if names := _only(trigger):
+            roster = self._replica.state.roster.by_queue.get(spec.queue, {})
+            only = fan_out.chosen(spec.fan_out, names, roster, "only", faults)
+            command = replace(command, only=only)
         faults.refuse_if_any()
         return replace(command, payload=payload, params=values, version=job.version)
 
@@ -381,6 +389,11 @@ class Triggers(ServiceBase):
             else:
                 first, said = one, result.run
                 said.MergeFrom(_convert.run(self._replica.state, one))
+
+
+def _only(trigger: Trigger) -> Sequence[str]:
+    """The parts or hosts that a trigger chooses. One in a batch cannot choose."""
+    return () if isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger) else trigger.only
 
 
 def _stopping() -> RequestError:

@@ -44,7 +44,7 @@ def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[
             yield
         for name, row in rows.items():
             cell = row.cells.add()
-            if name in indexes:
+            if name in indexes and not _is_omitted(parent, name):
                 _fill_cell(cell, state, parent, name, indexes[name])
             yield
 
@@ -61,8 +61,16 @@ def _names(parent: Run) -> Sequence[str] | Iterator[str]:
     return (family.hosts if family else ()) or fan_out.names or map(str, range(fan_out.count))
 
 
+def _is_omitted(parent: Run, name: str) -> bool:
+    return bool(parent.origin.only) and name not in parent.origin.only
+
+
 def _rank(state: State, parent: Run, name: str, index: int) -> int:
-    if (family := parent.stage.family) is None or is_done(family, index):
+    if (
+        (family := parent.stage.family) is None
+        or is_done(family, index)
+        or _is_omitted(parent, name)
+    ):
         return _SUCCEEDED
     child = state.runs.get(parent.name + CHILD_MARK + name)
     return _FAILED if (child or parent).state in FINAL_STATES else _UNFINISHED

@@ -41,6 +41,7 @@ def run_summary(run: Run, now_ms: int) -> overview_pb2.RunSummary:
     summary = overview_pb2.RunSummary(
         name=run.name, state=_convert.RUN_STATE[run.state], queue=run.template.queue
     )
+    summary.partial = bool(run.origin.only)
     _convert.put_time(summary.due_time, run.due_time_ms)
     if (late_ms := lateness_ms(run, now_ms)) is not None:
         summary.lateness.FromMilliseconds(late_ms)

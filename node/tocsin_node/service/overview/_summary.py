@@ -108,9 +108,9 @@ class Summary:
     def _add_failure(self, run: Run) -> None:
         self._response.failing_count += 1
         kind, message = children.error_of(run)[0], ""
-        if run.attempts:
-            attempt = run.attempts[-1]
-            kind = attempt.error_kind or attempt.outcome.lower()
+        failure = children.first_failure(self._state, run)
+        if attempt := failure[1] if failure else next(reversed(run.attempts), None):
+            kind = kind or attempt.error_kind or attempt.outcome.lower()
             if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
                 message = last_line(attempt.error_message, MESSAGE_CHARS)
         key = failure_key(kind, message)

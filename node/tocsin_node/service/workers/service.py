@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Container
 
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
@@ -84,7 +84,8 @@ class WorkerService:
         found = self.dispatcher.sessions.workers(after, size + 1 if queues is None else None)
         if queues is not None:
             found = [each for each in found if not queues.isdisjoint(each.queues)][: size + 1]
-        workers = [_proto_worker(each) for each in found]
+        each_host = self.replica.state.links.each_host_queues
+        workers = [_proto_worker(each, each_host) for each in found]
         if request.with_lost:
             for worker_id, instance_id, busy in self.dispatcher.sessions.lost():
                 if (worker_id, instance_id) > after and (
@@ -161,7 +162,7 @@ class WorkerService:
         return frame
 
 
-def _proto_worker(worker: WorkerInfo) -> worker_pb2.Worker:
+def _proto_worker(worker: WorkerInfo, each_host_queues: Container[str]) -> worker_pb2.Worker:
     proto = worker_pb2.Worker(
         worker_id=worker.worker_id,
         instance_id=worker.instance_id,
@@ -174,5 +175,7 @@ def _proto_worker(worker: WorkerInfo) -> worker_pb2.Worker:
         labels=dict(worker.labels),
         host=worker.host,
     )
+    if not worker.host:
+        proto.left_out_queues.extend(each for each in worker.queues if each in each_host_queues)
     _convert.put_time(proto.last_heartbeat_time, worker.last_heartbeat_time_ms)
     return proto
