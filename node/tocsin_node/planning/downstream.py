@@ -92,6 +92,8 @@ def _affected(job: Job, need: Need, upstream: Job | None, times: list[int]) -> I
     slack_ms = rules.slack_ms(need)
     end_ms = table.next_after(next_ms - need.offset_ms + slack_ms) or job.mark_time_ms
     start_ms = times[0] - need.offset_ms - slack_ms - 1
+    if need.same_day:
+        start_ms = windows.reaching_ms(spec, need, times[0]) - 1
     previous_ms = windows.planned_before(job, start_ms)
     for number, time_ms in enumerate(table.between(start_ms, min(end_ms, job.mark_time_ms))):
         if number > 50 * RUNS_MAX:
