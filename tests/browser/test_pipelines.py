@@ -54,7 +54,7 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     await expect(main).to_contain_text("Only the last time, window 1d earlier, ignores skipped")
     await expect(main.locator("#content .notice")).to_have_count(1)
     await click("Graph", "link")
-    states = ["Failed, 23 of 24 done", "Succeeded", "Failed", "Waiting", "Waiting", "No run"]
+    states = ["Failed, 23 of 24 done", "Succeeded", "Failed", "Blocked", "Blocked", "Blocked"]
     await expect(boxes).to_have_text(states)
     await expect(page.locator(".edge")).to_have_count(6)
     await page.wait_for_load_state()
@@ -74,7 +74,7 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     await expect(toast).to_have_text("The run will start")
     await cluster.advance("1s")
     await click("Graph", "link")
-    await expect(boxes).to_contain_text(["Failed", "Succeeded", "Waiting"])
+    await expect(boxes).to_contain_text(["Failed", "Succeeded", "Blocked"])
 
     broken.clear()
     await page.goto(f"{url}/runs/data/ingest/20250302T140000Z")

@@ -71,7 +71,7 @@ async def job(view: View) -> Response:
         timeline=timeline,
         runs=runs.runs,
         backfill=filling.backfill,
-        has_input=bool(found.job.params or trigger.stored_of(view, found.job)),
+        has_input=trigger.has_input(view, found.job),
         params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,
         explanations=explanations,

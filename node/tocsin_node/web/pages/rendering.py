@@ -68,6 +68,15 @@ def _attempt_seconds(context: Context, attempt: Any) -> float:
     return max(0.0, (end - _datetime(attempt.start_time)).total_seconds())
 
 
+@jinja2.pass_context
+def _run_seconds(context: Context, run: Any) -> float | None:
+    """How long a run's last attempt, or a parent, has taken; None if that is not known."""
+    if run.children.HasField("start_time"):
+        end = run.end_time if run.HasField("end_time") else context["view"].now
+        return max(0.0, (_datetime(end) - _datetime(run.children.start_time)).total_seconds())
+    return _attempt_seconds(context, run.attempts[-1]) if run.attempts else None
+
+
 def _word(message: Any, field: str) -> str:
     """An enum field as a lower-case word without its prefix."""
     values = message.DESCRIPTOR.fields_by_name[field].enum_type.values_by_number
@@ -107,6 +116,7 @@ TEMPLATES.filters.update(
     relative=_relative,
     elapsed=_elapsed,
     attempt_seconds=_attempt_seconds,
+    run_seconds=_run_seconds,
     word=_word,
     counted=_counted,
     size=shown_size,

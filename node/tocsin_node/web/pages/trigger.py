@@ -1,4 +1,4 @@
-"""The form that triggers a job with parameters, arguments or variables."""
+"""The form that triggers a job with parameters, arguments, variables, or some of its children."""
 
 from __future__ import annotations
 
@@ -28,6 +28,11 @@ async def form(view: View) -> Response:
     view.require("operator", view.name)
     job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
     return view.render("trigger", job=job, stored=stored_of(view, job))
+
+
+def has_input(view: View, job: job_pb2.Job) -> bool:
+    has_children = job.HasField("parts") or job.HasField("each_host")
+    return bool(job.params or has_children or stored_of(view, job))
 
 
 def stored_of(view: View, job: job_pb2.Job) -> list[Stored]:

@@ -9,16 +9,18 @@ function bodyOf(form) {
   const params = {};
   const env = {};
   const args = [];
+  let only = [];
   for (const field of $$("[data-kind]", form)) {
     const { name, value, dataset } = field;
     if (field.matches("select")) params[name] = JSON.parse(value);
     else if (field.matches("textarea") && !isEdited(field)) continue;
     else if (field.type === "date" && !value) continue;
+    else if (dataset.kind === "only") only = value.trim() ? value.trim().split(/[\s,]+/) : [];
     else if (dataset.kind === "params") params[name] = value;
     else if (dataset.kind === "env") env[name] = value;
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? checked(name, value) : JSON.stringify(value)}`);
   }
-  return { name: form.dataset.job, params, env, args: args.length ? `{${args.join(", ")}}` : "" };
+  return { name: form.dataset.job, params, env, only, args: args.length ? `{${args.join(", ")}}` : "" };
 }
 
 // Returns the text itself, because parsing would round large integers.
