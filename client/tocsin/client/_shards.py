@@ -96,7 +96,8 @@ class ShardCalls(ServiceCalls):
 
         Raises:
             NotFound: There is no such shard.
-            FailedPrecondition: Another move, a backup or a tzdata update is running.
+            FailedPrecondition: Another move, a backup or a tzdata update is running, or the target
+                lacks room, or a shard's clock is wrong.
         """
         request = shard_pb2.MoveNamespacesRequest(
             namespaces=_names(namespaces),
