@@ -1,5 +1,7 @@
 """`parts` and `each_host` in job files and options, and `tocsin host`."""
 
+import json
+
 import pytest
 
 from tests.cli.test_job_fields import from_options
@@ -56,6 +58,37 @@ def test_a_parent_points_to_its_children(tocsin, client):
         assert "tocsin run list --parent" in tocsin(*command, parent.name).stderr
     assert tocsin("run", "list", "--parent", parent.name, "--state", "failed").exit_code == 0
     assert filters == [f"parent={parent.name} state=FAILED"]
+
+
+async def test_a_job_stops_at_a_failure_and_one_part_is_tried(team):
+    team.tocsin("job apply -f -", "{job: a, handler: work, parts: 3, stop_on_failure: true}")
+    assert "stop_on_failure: true" in team.tocsin("job export a").stdout
+    team.tocsin("job update a --max-parallel 1 --max-attempts 1")
+    team.failing.add("a")
+    team.tocsin("job trigger a --request-id all")
+    await team.cluster.advance(5)
+    shown = team.tocsin("run get a/manual-all").stdout
+    assert "0 succeeded, 1 failed, 2 cancelled" in shown
+    assert {"error", "took"} <= {line.partition(" ")[0].rstrip(":") for line in shown.splitlines()}
+    team.failing.clear()
+    team.tocsin("job trigger a --only 2 --only 0 --request-id some")
+    await team.cluster.advance(5)
+    assert "only 0, 2" in team.tocsin("run get a/manual-some").stdout
+    assert json.loads(team.tocsin("run get a/manual-some -o json").stdout)["only"] == ["0", "2"]
+    assert "partial" in team.tocsin("run list --job a").stdout
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        job_pb2.CreateJobRequest(job={"stop_on_failure": True}),
+        job_pb2.TriggerJobRequest(only=["a"]),
+        job_pb2.TriggerJobLaterRequest(only=["a"]),
+    ],
+)
+def test_a_stop_or_a_choice_never_reaches_a_leader_that_would_ignore_it(message):
+    with pytest.raises(RequestError, match="too old"):
+        newer_fields.refuse(message, 6)
 
 
 def test_hosts_are_listed_and_removed(tocsin, client):
