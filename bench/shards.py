@@ -1,9 +1,9 @@
 """The mixed herd on several shards against one: CPU and memory of each process.
 
 Each round runs bench.mixed twice, on new clusters. The exit code is 1 if a run was lost.
-bench/README.md describes the fields.
+`--bulk` compares storing and listing instead. bench/README.md describes the fields.
 
-    python -m bench.shards [--jobs 100000] [--shards 4] [--rounds 1] [--json]
+    python -m bench.shards [--jobs 100000] [--shards 4] [--rounds 1] [--bulk] [--json]
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from statistics import mean, median
 from typing import Any
 
-from bench import _cluster, _shards, mixed
+from bench import _bulk, _cluster, _shards, mixed
 from bench._cluster import Cluster
 from tocsin.shards import Shard
 
@@ -28,6 +28,7 @@ FIGURES = (
     *("leader_us_per_run", "follower_us_per_run", "workers_us_per_run", "busiest_worker_cpu_s"),
     *("bytes_per_job", "idle_percent", "base_mb", "supervisor_idle_percent", "supervisor_base_mb"),
     *("largest_share", "stored_s", "waited_s", "drained_s"),
+    *_bulk.FIGURES,
 )
 DETAILS = (
     *mixed.FAULTS,
@@ -43,17 +44,19 @@ def main() -> None:
     add("--rounds", type=int, default=1)
     add("--idle-s", type=float, default=5, help="how long to measure the empty cluster")
     add("--by-team", action="store_true", help="store one team's jobs after another's")
+    add("--bulk", action="store_true", help="store, list and move instead of running the herd")
     add("--only", choices=KINDS, help="run one herd, and compare nothing")
     parser.set_defaults(jobs=100_000, firings=1, sessions=0, readers=1, kill_leader=False)
     options = mixed.checked_options(parser, sys.argv[1:])
     if options.shards < 2 or options.rounds < 1 or options.idle_s <= 0:
         parser.error("--shards must be at least 2, and --rounds and --idle-s above 0")
     if options.only:
-        found = _cluster.run("shards", options, measure)
+        found = _cluster.run("shards", options, _bulk.measure if options.bulk else measure)
         sys.exit(any(found[fault] for fault in mixed.FAULTS))
     sizes = {name: getattr(options, name) for name in ("jobs", "shards", "nodes", "rounds", "mix")}
     found = {"bench": "shards", **sizes, **_cluster.surroundings()}
-    _cluster.report(found | compare(_rounds(options)), as_json=options.json)
+    found |= compare(_rounds(options), _bulk.TARGETS if options.bulk else TARGETS)
+    _cluster.report(found, as_json=options.json)
 
 
 def _rounds(options: argparse.Namespace) -> list[dict[str, Any]]:
@@ -65,7 +68,7 @@ def _rounds(options: argparse.Namespace) -> list[dict[str, Any]]:
     for number in range(options.rounds):
         herds = {}
         for kind in reversed(KINDS) if number % 2 else KINDS:
-            stored_s = max((each[kind]["stored_s"] for each in rounds), default=0)
+            stored_s = max((each[kind].get("stored_s", 0) for each in rounds), default=0)
             store_s = STORE_MARGIN * stored_s or options.store_s or 0
             herd = mixed.run_once(*flags, f"--only={kind}", module="bench.shards", store_s=store_s)
             herds[kind] = {name: herd[name] for name in (*FIGURES, *DETAILS) if name in herd}
@@ -74,13 +77,15 @@ def _rounds(options: argparse.Namespace) -> list[dict[str, Any]]:
     return rounds
 
 
-def compare(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
+def compare(
+    rounds: Sequence[dict[str, Any]], targets: dict[str, float] = TARGETS
+) -> dict[str, Any]:
     """The medians of each kind, and of the ratios within each round."""
     found: dict[str, Any] = {"each_round": rounds, "ratios": {}}
     for kind in KINDS:
         names = [name for name in FIGURES if name in rounds[0][kind]]
         found[kind] = {n: round(median(each[kind][n] for each in rounds), 3) for n in names}
-    for name, target in TARGETS.items():
+    for name, target in targets.items():
         ratios = [each["sharded"][name] / max(each["unsharded"][name], 0.01) for each in rounds]
         found["ratios"][name] = {
             "median": round(median(ratios), 3),

@@ -69,6 +69,13 @@ def test_a_small_herd_is_compared_on_one_shard_and_two():
     assert found["ratios"]["total_cpu_s"]["median"] > 0
 
 
+def test_storing_and_listing_are_compared_on_one_shard_and_two():
+    sizes = f"--jobs={JOBS}", "--namespaces=20", "--nodes=1", "--shards=2"
+    found = json.loads(_run("bench.shards", *sizes, "--bulk", "--json"))
+    assert set(found["ratios"]) == {"store_s", "store_cpu_s", "list_s", "list_cpu_s"}
+    assert found["sharded"]["move_elections"] == 0
+
+
 def test_a_move_is_compared_with_a_failover():
     found = json.loads(_run("bench.move", "--jobs=100", "--rounds=1", "--settle-s=1", "--json"))
     assert (found["lost"], found["early"]) == (0, 0)
