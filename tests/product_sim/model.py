@@ -51,6 +51,7 @@ class Run:
         self.calls = []
         self.request = None  # the trigger or backfill that created it
         self.was_assigned = False
+        self.is_stopped = False  # a parent, by `stop_on_failure`
         self.lapsed = False  # it missed its start deadline
         self.create_index = self.queue_index = shown.create_index  # the latter moves with a retry
 
@@ -76,6 +77,11 @@ class Run:
     @property
     def is_parent(self):
         return self.parent is None and bool(self.definition.parts or self.definition.each_host)
+
+    @property
+    def only(self):
+        """The parts or hosts that the user chose for a partial run."""
+        return sorted(getattr(self.request, "only", None) or ())
 
     @property
     def is_running(self):

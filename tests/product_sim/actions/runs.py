@@ -2,8 +2,10 @@
 
 import asyncio
 
+from tests.product_sim import site
 from tests.product_sim.actions.jobs import edit
 from tests.product_sim.actions.uses import uses
+from tests.product_sim.checks.executions import part_names
 
 UNFINISHED = ("PENDING", "LEASED", "RETRY_WAIT")
 
@@ -36,6 +38,24 @@ async def trigger(sim, job, delay=None):
 @uses("overlap")
 async def trigger_later(sim, job):
     await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 2.5, 6)))
+
+
+@uses("parts after", "each_host after")
+async def try_some_children(sim, job):
+    """Triggers a partial run, and sometimes retries it with an edited definition."""
+    if (life := sim.history.jobs.get(job)) is None:
+        return
+    names = part_names(life.definition) or site.hosts_of(life.definition.queue)
+    run = await sim.user_of(job).trigger(
+        job,
+        params=_values(sim, job),
+        delay=sim.rng.choice((None, None, 1)),
+        only=sim.rng.sample(names, sim.rng.randint(1, len(names))),
+    )
+    if sim.rng.random() < 0.3:
+        await sim.user_of(job).cancel_runs([run.name])
+        await edit(sim, job)
+        await sim.user_of(job).retry_runs([run.name], current_definition=True)
 
 
 @uses("overlap")
@@ -111,5 +131,5 @@ async def fill_the_limit(sim, job):
 ACTIONS = (
     *(trigger, trigger_later, trigger_later, reschedule, trigger_many, cancel, cancel_all),
     *(retry, retry_all, ignore_needs, cancel_and_retry, correct_and_retry, correct_and_retry),
-    fill_the_limit,
+    *(fill_the_limit, try_some_children),
 )

@@ -7,6 +7,7 @@ from tests.product_sim.checks.after import After
 from tests.product_sim.checks.backfills import Backfills
 from tests.product_sim.checks.endings import Cancellations, Failures, Successes
 from tests.product_sim.checks.executions import Executions
+from tests.product_sim.checks.fan_out import PartialRuns, Stops
 from tests.product_sim.checks.ledger import Ledger
 from tests.product_sim.checks.needs import Needs
 from tests.product_sim.checks.progress import Progress
@@ -18,4 +19,5 @@ from tests.product_sim.checks.teams import Privacy
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
+    *(PartialRuns, Stops),
 )

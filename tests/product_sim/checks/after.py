@@ -17,7 +17,7 @@ class After(Check):
         self._periods = {}  # that dependent runs inherit
 
     def ended(self, run):
-        if run.parent or run.life.deleted:
+        if run.parent or run.life.deleted or run.only:
             return
         for life in self.history.jobs.values():
             for after in life.definition.after:

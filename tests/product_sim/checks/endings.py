@@ -42,7 +42,7 @@ class Successes(Check):
     def assigned(self, run):
         job = run.definition
         if run.is_parent:
-            self._targets.setdefault(run, part_names(job) or site.hosts_of(job.queue))
+            self._targets.setdefault(run, run.only or part_names(job) or site.hosts_of(job.queue))
         assert (run.root, run.shown.part_name) not in self._succeeded, f"{run} runs again"
 
     def ended(self, run):
@@ -104,6 +104,7 @@ class Cancellations(Check):
     def cancelled(self, run, before):
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
+        is_inherited = is_inherited or (run.parent and run.parent.is_stopped and not run.is_running)
         assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
 
     def ended(self, run):

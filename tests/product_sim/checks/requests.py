@@ -163,7 +163,7 @@ class Refusals(Check):
         }
     )
 
-    FIELDS = ("params", "resume_time")  # an edit, or a delay, can make these invalid
+    FIELDS = ("params", "only", "resume_time")  # an edit, or a delay, can make these invalid
 
     def answered(self, request):
         error = request.error

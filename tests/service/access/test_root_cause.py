@@ -4,7 +4,6 @@ from datetime import UTC, datetime
 
 from tests.support.api import DEADLINE_S
 from tocsin import Cron, Job
-from tocsin.v1 import run_pb2
 from tocsin_node.service.overview import _scans
 
 
@@ -45,13 +44,7 @@ async def test_a_viewer_gets_no_message_of_a_childs_error(teams):
     session = await teams.root.work("red", features=["fan-out"])
     parent = await teams.root.trigger("red/j")
     lease = await session.lease()
-    item = {
-        "run": lease.run,
-        "fencing_token": lease.fencing_token,
-        "outcome": run_pb2.ATTEMPT_OUTCOME_FAILED,
-        "error": {"kind": "Locked", "message": "hunter2"},
-        "non_retryable": True,
-    }
+    item = {"lease": lease, "error": {"kind": "Locked", "message": "hunter2"}}
     await session.report(items=[item])
     assert (await teams.root.run(parent)).children.error.message == "0: hunter2"
     assert (await teams.root.call("GetOverview")).failures[0].error_message == "hunter2"

@@ -1,0 +1,46 @@
+"""fan-out.md: partial runs, `stop_on_failure`, and what a parent reports of its children."""
+
+from collections import defaultdict
+
+from tests.product_sim.checks.check import Check
+
+
+class PartialRuns(Check):
+    def created(self, run):
+        if run.parent and run.parent.only:
+            assert run.shown.part_name in run.parent.only, f"nobody chose {run}"
+        elif not run.parent:
+            assert list(run.shown.origin.only) == run.only, f"{run} is shown with other parts"
+
+    def assigned(self, run):
+        assert run.is_parent or not run.only, f"{run} is partial, but runs the whole job"
+
+    def ended(self, run):
+        if run.only and run.state == "SUCCEEDED":
+            assert run.shown.reason.startswith("partial run"), f"{run} is not shown as partial"
+
+
+class Stops(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._failed = defaultdict(list)  # by parent: the parts or hosts that failed in this try
+
+    def assigned(self, run):
+        if run.is_parent:
+            self._failed.pop(run, None)
+        elif run.parent:
+            assert not run.parent.is_stopped, f"{run} started after its parent had stopped"
+
+    def retried(self, run, before, previous_definition):
+        run.is_stopped = False
+
+    def ended(self, run):
+        if run.parent and run.state == "FAILED":
+            job, failed = run.parent.definition, self._failed[run.parent]
+            failed.append(run.shown.part_name)
+            run.parent.is_stopped = job.stop_on_failure and len(failed) > job.tolerate
+        elif run.is_parent:
+            assert not (run.is_stopped and run.state == "SUCCEEDED"), f"{run} stopped and succeeded"
+            if run.shown.reason.startswith("children-failed"):
+                unnamed = [name for name in self._failed[run] if name not in run.shown.reason]
+                assert not unnamed, f"{run} does not name {unnamed}"
