@@ -202,6 +202,7 @@ class Server:
         self._services.cluster.shards = self.shards.lifecycle.members
         self._services.queues.sharing = self.shards.queues
         self._services.jobs.writes.claim_queues = self.shards.queues.claim
+        self._services.access.prepare_grant = self.shards.fences.prepare_grant
         self._services.access.spread = self.shards.copies.spread
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces

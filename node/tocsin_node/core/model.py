@@ -844,6 +844,8 @@ class Fence(Record, frozen=True):
     run: str
     update_time_ms: int
     end_time_ms: int  # when it expires
+    # Without authentication, the other namespaces that advanced it, each with its expiry time.
+    earlier: Annotated[tuple[tuple[str, int], ...], Since(7)] = ()
 
 
 class Span(Record, frozen=True):

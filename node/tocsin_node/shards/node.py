@@ -10,6 +10,7 @@ from tocsin_node.raft.errors import DiskFull
 from tocsin_node.shards.backup.online import OnlineBackup
 from tocsin_node.shards.control.alarms import ShardAlarms
 from tocsin_node.shards.control.clocks import Clocks
+from tocsin_node.shards.control.fences import SharedFences
 from tocsin_node.shards.control.lifecycle import Lifecycle
 from tocsin_node.shards.control.old_workers import OldWorkers
 from tocsin_node.shards.control.queues import SharedQueues, add_totals
@@ -36,6 +37,7 @@ class ShardNode:
         self.service.implement("GetDirectory", self.routing.directory.get)
         HostStatus(self.replica, self.routing)
         Clocks(self.replica, self.routing)
+        self.fences = SharedFences(self.replica, self.routing, procedures)
         SharedZones(group, peers, procedures)
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)

@@ -37,7 +37,10 @@ def advance(state: State, command: AdvanceFence) -> Result:
         raised = replace(fence, end_time_ms=max(fence.end_time_ms, end_time_ms))
         state.fences.put(raised)
         return Applied(raised, repeated=True)
-    raised = Fence(command.resource, command.token, command.run, state.time_ms, end_time_ms)
+    earlier = fence_ties.earlier_users(state, fence, command.run) if fence else ()
+    raised = Fence(
+        command.resource, command.token, command.run, state.time_ms, end_time_ms, earlier
+    )
     state.fences.put(raised)
     return Applied(raised)
 

@@ -73,6 +73,8 @@ class MoveService:
         group = await self._peers.call(source, survey.TIED, left, timeout_s=_timeout_s(context))
         if source == HOME and not request.allow_older_workers:
             self._refuse_if_older_workers(group.ties)
+        if source == HOME and not request.force:
+            await self._refuse_if_fence_stays(group.ties)
         ties = tuple((name, why) for name, why in group.ties.items() if why)
         command = BeginMove(
             tuple(sorted(group.ties)), source, target, request.force, ties, group.job_count
@@ -136,6 +138,25 @@ class MoveService:
                     detail={"namespace": namespace, "queue": queue},
                 )
 
+    async def _fence_pins(self) -> list[fence_ties.Pin]:
+        found: list[fence_ties.Pin] = []
+        async for part in TimeSlice(self._replica.clock).parts(
+            fence_ties.pins(self._replica.state)
+        ):
+            found += filter(None, part)
+        return found
+
+    async def _refuse_if_fence_stays(self, namespaces: Collection[str]) -> None:
+        for namespace, resource, is_movable in await self._fence_pins():
+            if namespace in namespaces and not is_movable:
+                raise RequestError(
+                    "SHARD_REFUSED",
+                    f"namespace {namespace} uses the fence {resource}, which stays in shard 0; "
+                    f"use a name that begins with {namespace}/, then move with --force or wait "
+                    "until the old fence expires",
+                    detail={"namespace": namespace, "fence": resource},
+                )
+
     async def list_moves(
         self, request: shard_pb2.ListMovesRequest, context: CallContext
     ) -> shard_pb2.ListMovesResponse:
@@ -180,6 +201,7 @@ class MoveService:
         )
         groups = dict(zip(shards, found, strict=True))
         pinned = set() if request.allow_older_workers else set(self._older_workers())
+        pinned.update(pin.namespace for pin in await self._fence_pins())
         groups[HOME] = [
             replace(group, is_pinned=not pinned.isdisjoint(group.ties)) for group in groups[HOME]
         ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tocsin_node.admission import NAME_PART
-from tocsin_node.core.model import namespace_of
+from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.methods import Method
@@ -30,8 +30,10 @@ def may_locate(state: State, caller: Caller, namespace: str) -> bool:
 def _of_fence(state: State, resource: str) -> list[str]:
     """The namespace that a fence is stored with. All that may advance one fence are tied."""
     users = [namespace_of(resource)] if "/" in resource else []
-    if state.access.enabled:
-        policies = state.access.namespaces.values()
-        users += [policy.name for policy in policies if policy.allows_fence(resource)]
+    policies = state.access.namespaces.values() if state.access.enabled else ()
+    granted = [policy.name for policy in policies if policy.allows_fence(resource)]
+    users += granted
     placed = [each for each in users if state.sharding.hint(each) is not None]
+    if state.access.enabled and not (placed or granted or users == [DEFAULT_NAMESPACE]):
+        return []  # its prefix was revoked, so any shard may have it
     return (placed or users)[:1]

@@ -2,14 +2,16 @@
 
 With authentication (`auth:` in the cluster file), a namespace may use fences whose names start with
 a prefix granted to it. Namespaces whose prefixes overlap must share a shard. The home shard checks
-this when it grants a prefix or assigns a namespace to a shard.
+this when it grants a prefix or assigns a namespace to a shard. A fence whose prefix has changed
+hands ties its last user to the new holders until it expires.
 
 Without authentication, a fence is stored in the shard of the namespace that its name starts with,
-or else in the home shard.
+or else in the home shard. It ties that namespace to all that have advanced it.
 """
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
@@ -21,6 +23,9 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.sharding import ownership
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
+
+EARLIER_MAX = 1_000  # namespaces remembered for one fence; the most recent are kept
+_NAMESPACE = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 
 class Tie(NamedTuple):
@@ -60,9 +65,99 @@ def advance_refusal(state: State, command: AdvanceFence) -> Rejected | None:
     return tie_refusal(problem, own, shard)
 
 
-def ties(state: State) -> Iterator[Tie]:
+def earlier_users(state: State, fence: Fence, run: str) -> tuple[tuple[str, int], ...]:
+    """`Fence.earlier` once a run has advanced a live fence."""
+    if state.schema < 7 or state.access.enabled:
+        return ()
+    left_out = namespace_of(run), _named(fence.resource)
+    return tuple(each for each in _users(state, fence) if each[0] not in left_out)[-EARLIER_MAX:]
+
+
+def _users(state: State, fence: Fence) -> Iterator[tuple[str, int]]:
+    """Yields each namespace whose advance of a fence has not expired, with its expiry time."""
+    for user, end_ms in (*fence.earlier, (namespace_of(fence.run), fence.end_time_ms)):
+        if min(end_ms, fence.end_time_ms) > state.time_ms:
+            yield user, end_ms
+
+
+class Pin(NamedTuple):
+    """A namespace uses a fence that is at home because its name begins with no namespace in use.
+
+    Attributes:
+        is_movable: the name begins with a valid namespace name, so a move can take the fence along.
+    """
+
+    namespace: str
+    resource: str
+    is_movable: bool
+
+
+def pins(state: State) -> Iterator[Pin | None]:
+    """Yields None where the caller may pause. Call this only on the home shard."""
+    for fence in () if state.access.enabled else list(state.fences.values()):
+        keeper = _named(fence.resource)
+        if state.sharding.holds(keeper) and not state.jobs_by_namespace.get(keeper):
+            is_movable = state.schema >= 7 and bool(_NAMESPACE.fullmatch(keeper))
+            for user, _ in _users(state, fence):
+                yield Pin(user, fence.resource, is_movable)
+        yield None
+
+
+def _shared_names(state: State) -> Iterator[Tie | None]:
+    for fence in list(state.fences.values()):
+        keeper = _named(fence.resource)
+        for user, _ in _users(state, fence):
+            if user != keeper and _NAMESPACE.fullmatch(keeper):
+                yield Tie(keeper, user, f"a run of {user} has advanced the fence {fence.resource}")
+        yield None
+
+
+def _handovers(state: State) -> Iterator[Tie | None]:
+    holders = Holders(
+        (prefix, policy.name)
+        for policy in state.access.namespaces.values()
+        for prefix in (f"{policy.name}/", *policy.fence_prefixes)
+    )
+    for fence in list(state.fences.values()):
+        user, resource = namespace_of(fence.run), fence.resource
+        # If the user may still advance the fence, its prefix overlaps those of the other holders.
+        if fence.end_time_ms > state.time_ms and not state.access.policy(user).allows_fence(
+            resource
+        ):
+            for holder in holders.of(resource):
+                yield Tie(user, holder, f"{holder} has taken over the fence {resource} from {user}")
+        yield None
+
+
+class Holders:
+    """Finds namespaces by their fence prefixes, given pairs of a prefix and a namespace."""
+
+    def __init__(self, grants: Iterable[tuple[str, str]]) -> None:
+        self._by_prefix: dict[str, list[str]] = defaultdict(list)
+        for prefix, namespace in grants:
+            self._by_prefix[prefix].append(namespace)
+        self._lengths = sorted(set(map(len, self._by_prefix)))
+
+    def of(self, resource: str) -> Iterator[str]:
+        for length in self._lengths:
+            if length <= len(resource):
+                yield from self._by_prefix.get(resource[:length], ())
+
+
+def inherited_from(state: State, namespace: str) -> Iterator[str]:
+    """Yields the last users of this shard's live fences that a namespace's prefixes cover."""
+    prefixes = state.access.policy(namespace).fence_prefixes
+    for fence in state.fences.values() if prefixes and state.access.enabled else ():
+        if fence.resource.startswith(prefixes) and fence.end_time_ms > state.time_ms:
+            yield namespace_of(fence.run)
+
+
+def ties(state: State) -> Iterator[Tie | None]:
+    """Yields None where the caller may pause."""
     yield from overlaps(state.access.namespaces.values())
-    if not state.access.enabled:
+    if state.schema >= 7:
+        yield from _handovers(state) if state.access.enabled else _shared_names(state)
+    elif not state.access.enabled:
         used = {(_named(each.resource), namespace_of(each.run)) for each in state.fences.values()}
         for keeper, user in sorted(used):
             if keeper != user and state.jobs_by_namespace.get(keeper):

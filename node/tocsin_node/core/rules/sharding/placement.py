@@ -63,7 +63,9 @@ def _choose(state: State, command: PlaceNamespace) -> int | Rejected:
 
 def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
     groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
-    for other in groups.get(namespace, ()):
+    # Sorted, because a replica that loaded a snapshot may store the fences in another order.
+    users = sorted(set(fence_ties.inherited_from(state, namespace))) if state.schema >= 7 else []
+    for other in (*groups.get(namespace, ()), *users):
         if fence_ties.is_moving(state, other):
             return ownership.moving(other)
         if (shard := fence_ties.located(state, other)) is not None:
