@@ -71,6 +71,7 @@ from tocsin_node.core.command import (
     Grant,
     HostsAbsent,
     JoinHost,
+    KeepEvents,
     Lapse,
     LeaseUsed,
     MoveRuns,
@@ -149,6 +150,7 @@ from tocsin_node.core.rules.sharding import (
     old_workers,
     ownership,
     placement,
+    removed_logs,
     shards,
     ties,
 )
@@ -349,6 +351,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AddShard: shards.add_shard,
     SetShardState: shards.set_shard_state,
     FoundShard: shards.found_shard,
+    KeepEvents: removed_logs.keep_events,
     PlaceNamespace: placement.place_namespace,
     AdoptNamespace: placement.adopt_namespace,
     CloseQueue: anchors.close_queue,

@@ -107,6 +107,7 @@ from tocsin_node.core.command.shards import (
     DiscardArrival,
     EndExclusive,
     FoundShard,
+    KeepEvents,
     OpenQueue,
     PlaceNamespace,
     RecordOldWorkers,
@@ -195,6 +196,7 @@ AnyCommand = (
     | AddShard
     | SetShardState
     | FoundShard
+    | KeepEvents
     | PlaceNamespace
     | AdoptNamespace
     | CloseQueue

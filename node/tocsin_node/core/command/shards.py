@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, ClassVar
 
+from tocsin_node.core.access import AccessEvent
 from tocsin_node.core.command.base import Command
 from tocsin_node.core.compat import Since
 from tocsin_node.core.copies import Row
@@ -34,6 +35,15 @@ class FoundShard(ShardCommand, frozen=True, tag=132):
 
     id: int
     port_offset: int
+
+
+class KeepEvents(ShardCommand, frozen=True, tag=187):
+    """Stores in the home shard the next part of the access log of a shard that is being removed."""
+
+    schema: ClassVar[int] = 7
+
+    shard: int
+    events: tuple[AccessEvent, ...]  # oldest first
 
 
 class RecordOldWorkers(ShardCommand, frozen=True, tag=180):

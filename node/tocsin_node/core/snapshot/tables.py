@@ -290,4 +290,14 @@ TABLES = (
     Table("exclusive", Exclusive, lambda state: filter(None, [state.moves.exclusive]), _load_move),
     Table("departure", Departure, lambda state: filter(None, [state.moves.departure]), _load_move),
     Table("arrival", Arrival, lambda state: filter(None, [state.moves.arrival]), _load_move),
+    Table(
+        "removed_logs",
+        tuple[int, AccessEvent],
+        lambda state: (
+            (shard, event)
+            for shard, log in state.access.removed_logs.items()
+            for event in log.events()
+        ),
+        lambda state, row: state.access.keep(*row),
+    ),
 )

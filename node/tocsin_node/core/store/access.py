@@ -11,18 +11,13 @@ from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.access_log import EventLog
 from tocsin_node.core.store.sign_ins import SignIns
 
-EVENTS_MAX = 100_000  # the limit for each of the three `EventLog`s in `Access`
+EVENTS_MAX = 100_000  # the limit for each of the three parts of an `AccessLog`
 
 
-class Access:
-    """The replicated state of access control."""
+class AccessLog:
+    """The access log of one shard."""
 
     def __init__(self) -> None:
-        self.enabled = False  # once access control is turned on, it stays on
-        self.principals: dict[str, Principal] = {}
-        self.tokens: dict[str, Token] = {}  # by id, oldest first
-        self.namespaces: dict[str, NamespacePolicy] = {}
-        self.sign_ins = SignIns()
         # The access log is kept in three parts, so that many run events, such as triggers, cannot
         # evict the record of other changes.
         self.admin_events = EventLog()
@@ -31,6 +26,51 @@ class Access:
         # The sequence number of the newest admin event that was evicted. It is 0 before schema 6.
         self.admin_evicted_sequence = 0
         self.last_sequence = 0
+
+    def append(self, event: AccessEvent, schema: int) -> None:
+        """Adds an event to its part of the log, and evicts one if that part is full."""
+        definitions, runs = self.definition_events, self.run_events
+        if event.administrative:
+            if self.admin_events.count >= EVENTS_MAX:
+                evicted = self.admin_events.evict_oldest()
+                self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
+            log = self.admin_events
+        else:
+            # only run names have two slashes
+            log = runs if event.target.count("/") > 1 else definitions
+            if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
+                filled = [each for each in (definitions, runs) if each.count]
+                min(filled, key=lambda each: next(iter(each)).sequence).evict_oldest()
+            elif log.count >= EVENTS_MAX:
+                log.evict_from_largest()
+        log.append(event)
+        self.last_sequence = max(self.last_sequence, event.sequence)
+
+    def other_events(self) -> Iterator[AccessEvent]:
+        """The events that are not administrative, oldest first."""
+        return heapq.merge(self.definition_events, self.run_events, key=attrgetter("sequence"))
+
+    def parts(self) -> tuple[EventLog, ...]:
+        return self.admin_events, self.definition_events, self.run_events
+
+    def events(self, after: int = 0) -> Iterator[AccessEvent]:
+        """The events with a higher sequence number, oldest first."""
+        return heapq.merge(
+            *(part.after(after) for part in self.parts()), key=attrgetter("sequence")
+        )
+
+
+class Access(AccessLog):
+    """The replicated state of access control."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.enabled = False  # once access control is turned on, it stays on
+        self.principals: dict[str, Principal] = {}
+        self.tokens: dict[str, Token] = {}  # by id, oldest first
+        self.namespaces: dict[str, NamespacePolicy] = {}
+        self.sign_ins = SignIns()
+        self.removed_logs: dict[int, AccessLog] = {}  # at home, by the id of a removed shard
         # The log index of the last entry that may have reduced a caller's access. Not in snapshots.
         self.changed_index = 0
 
@@ -58,28 +98,14 @@ class Access:
         else:
             self.namespaces[record.name] = record
 
-    def append(self, event: AccessEvent, schema: int) -> None:
-        """Adds an event to its part of the log, and evicts one if that part is full."""
-        definitions, runs = self.definition_events, self.run_events
-        if event.administrative:
-            if self.admin_events.count >= EVENTS_MAX:
-                evicted = self.admin_events.evict_oldest()
-                self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
-            log = self.admin_events
-        else:
-            # only run names have two slashes
-            log = runs if event.target.count("/") > 1 else definitions
-            if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
-                filled = [each for each in (definitions, runs) if each.count]
-                min(filled, key=lambda each: next(iter(each)).sequence).evict_oldest()
-            elif log.count >= EVENTS_MAX:
-                log.evict_from_largest()
-        log.append(event)
-        self.last_sequence = max(self.last_sequence, event.sequence)
+    def last_kept(self, shard: int) -> int:
+        """The sequence number of the newest event that is kept of a removed shard, or 0."""
+        return self.removed_logs[shard].last_sequence if shard in self.removed_logs else 0
 
-    def other_events(self) -> Iterator[AccessEvent]:
-        """The events that are not administrative, oldest first."""
-        return heapq.merge(self.definition_events, self.run_events, key=attrgetter("sequence"))
+    def keep(self, shard: int, event: AccessEvent) -> None:
+        if shard not in self.removed_logs:
+            self.removed_logs[shard] = AccessLog()
+        self.removed_logs[shard].append(event, schema=7)
 
 
 def missing_grant(queue: str, name: str) -> str:

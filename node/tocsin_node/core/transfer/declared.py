@@ -53,6 +53,7 @@ SECTIONS = {
     "principals": COPIED,
     "released_finished": LOCAL,  # the target shard works out its own eviction order
     "released_outputs": LOCAL,
+    "removed_logs": LOCAL,
     "reported": MOVED,
     "request_floors": MOVED,
     "requests": MOVED,
@@ -91,6 +92,7 @@ FIELDS = {
     "access.last_sequence": LOCAL,
     "access.namespaces": COPIED,
     "access.principals": COPIED,
+    "access.removed_logs": LOCAL,
     "access.run_events": LOCAL,
     "access.sign_ins": COPIED,
     "access.tokens": COPIED,

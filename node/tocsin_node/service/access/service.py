@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
 from operator import attrgetter
 from typing import Any
 
@@ -11,10 +12,17 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.access import SIGNED_IN_PREFIX, TOKEN_ID_LENGTH, Token, team_of
+from tocsin_node.core.access import (
+    SIGNED_IN_PREFIX,
+    TOKEN_ID_LENGTH,
+    NamespacePolicy,
+    Token,
+    team_of,
+)
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
+from tocsin_node.core.store.access import AccessLog
 from tocsin_node.service import _convert, status
 from tocsin_node.service._pages import CHECK_EVERY, Page, decode_token, encode_token
 from tocsin_node.service.access import _messages, owners
@@ -28,6 +36,9 @@ _sequence = attrgetter("sequence")
 
 class AccessService(SignInCalls):
     """Implements AccessService. Grants and quotas work without `auth:`, but tokens need it."""
+
+    # Checks new fence prefixes against the fences of all shards; see shards/control/fences.py.
+    prepare_grant: Callable[[Iterable[NamespacePolicy], float, bool], Awaitable[None]] | None = None
 
     async def WhoAmI(  # noqa: N802
         self, request: access_pb2.WhoAmIRequest, context: CallContext
@@ -74,6 +85,8 @@ class AccessService(SignInCalls):
             bindings=bindings,
             prune_bindings=prunes,
         )
+        if not team:  # an owner cannot grant a prefix
+            await self._check_fences(command, context, validate_only=request.validate_only)
         if not request.validate_only:
             applied = await self._write(command, context, revokes=self._may_revoke(command))
             return access_pb2.ApplyAccessResponse(changes=applied)
@@ -83,6 +96,16 @@ class AccessService(SignInCalls):
         self._require_schema(required_schema(command))
         changes = [change.text for change in rules.plan(self._replica.state, command)]
         return access_pb2.ApplyAccessResponse(changes=changes, supported_schema=commands.SCHEMA)
+
+    async def _check_fences(
+        self, command: commands.ApplyAccess, context: CallContext, *, validate_only: bool
+    ) -> None:
+        state = self._replica.state
+        if self.prepare_grant is None or not state.sharding.is_sharded or state.sharding.shard_id:
+            return
+        is_new = state.requests.find(command.request) is None
+        if is_new and rules.cannot_apply(state, command) is None:
+            await self.prepare_grant(command.namespaces, context.timeout_s(), validate_only)
 
     async def ListAccess(  # noqa: N802
         self, request: access_pb2.ListAccessRequest, context: CallContext
@@ -190,12 +213,18 @@ class AccessService(SignInCalls):
         self, request: access_pb2.ListAccessEventsRequest, context: CallContext
     ) -> access_pb2.ListAccessEventsResponse:
         faults = Violations()
-        size = admission.page_size(request.page_size, faults)
+        admission.page_size(request.page_size, faults)
         if request.after_sequence < 0:
             faults.expected("after_sequence", request.after_sequence, "0, or a sequence number")
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
-        access = self._replica.state.access
+        return self.events_page(self._replica.state.access, request)
+
+    def events_page(
+        self, access: AccessLog, request: access_pb2.ListAccessEventsRequest
+    ) -> access_pb2.ListAccessEventsResponse:
+        """Answers a valid request from this shard's log, or from that of a removed shard."""
+        size = admission.page_size(request.page_size, Violations())
         logs = [access.admin_events]
         if not request.administrative_only:
             logs += access.definition_events, access.run_events

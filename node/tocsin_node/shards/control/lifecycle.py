@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 
 from tocsin.v1 import shard_pb2
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.core.command import AddShard, RecordAction, RequestKey, SetShardState
+from tocsin_node.core.command import AddShard, RecordAction, RequestKey
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.context import CallContext
 from tocsin_node.shards.control.founding import Founding, ask_members, member_addresses
 from tocsin_node.shards.control.members import FOLLOW_MEMBERS, Members
+from tocsin_node.shards.control.removal import Removal
 from tocsin_node.shards.control.steward import TRANSFER, Steward
 from tocsin_node.shards.control.survey import (
     HOLD,
@@ -46,6 +47,7 @@ class Lifecycle:
         self._peers = peers = node.peers
         self._copies = node.copies
         self.host = host.Host(replica, peers)
+        self._removal = Removal(replica, peers, node.procedures)
         self.members = Members(replica, peers)
         self.founding = Founding(replica, peers, self.host)
         self.steward = Steward(replica, peers, self.host, self.members)
@@ -148,8 +150,7 @@ class Lifecycle:
         await self._read_at_home(context)
         if request.id not in self._replica.state.sharding.shards:
             self._known(request.id)
-        command = SetShardState(request.id, ShardState.REMOVED)
-        await self._replica.execute(command, timeout=context.timeout_s(), reserved=True)
+        await self._removal.remove(request.id, context)
         return shard_pb2.RemoveShardResponse()
 
     async def _list(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import chain
 from operator import attrgetter
 
 from google.protobuf.message import Message
@@ -15,7 +16,7 @@ from google.protobuf.message import Message
 from tocsin.v1.access_pb2 import ListAccessEventsRequest, ListAccessEventsResponse
 from tocsin_node.core.access import AccessEvent
 from tocsin_node.core.sharding import HOME
-from tocsin_node.core.store.access import Access
+from tocsin_node.core.store.access import AccessLog
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access.service import AccessService
@@ -35,7 +36,14 @@ async def merge(span: Span, request: ListAccessEventsRequest) -> Message:
     size = request.page_size or 100
 
     def ordered(replies: dict[int, Reply]) -> list[Message]:
-        events = (event for reply in replies.values() for event in reply.response.events)
+        # Just after its removal, a shard may still return the events that home has kept.
+        others = (reply.response.events for shard, reply in replies.items() if shard != HOME)
+        events = list(chain.from_iterable(others))
+        if HOME in replies:
+            numbers = set(map(_sequence, events))
+            events += (
+                each for each in replies[HOME].response.events if each.sequence not in numbers
+            )
         return sorted(events, key=_sequence, reverse=request.newest_first)
 
     def newest_ms(replies: dict[int, Reply]) -> int:
@@ -54,55 +62,74 @@ async def merge(span: Span, request: ListAccessEventsRequest) -> Message:
 
 
 class ShardLog:
-    """Reads this shard's events by their numbers across shards."""
+    """Reads this shard's events, and at home those of removed shards, by their common numbers."""
 
     def __init__(self, replica: Replica, service: AccessService) -> None:
         self._replica = replica
         self._service = service
-        self._slot = replica.config.shard_id % SHARD_SLOTS
 
     async def read(
         self, request: ListAccessEventsRequest, context: CallContext, position: None
     ) -> tuple[Message, None]:
-        access, number = self._replica.state.access, request.after_sequence
-        after = number
-        if number >= TIME_BASE:
-            after = self._last_up_to(access, number - request.newest_first)
-            if request.newest_first:
-                following = _first_from(access, after + 1)
-                after = following.sequence if following else access.last_sequence + 1
-        elif number > 0 and self._replica.config.shard_id != HOME:
-            after = int(request.newest_first)  # home's own number, from before there were shards
-        response = await self._service.ListAccessEvents(
-            changed(request, after_sequence=after), context
-        )
+        state, own = self._replica.state, self._replica.config.shard_id
+        response = await self._service.ListAccessEvents(_local(request, state.access, own), context)
+        await self._renumber(response, state.access, own)
+        for shard, log in list(state.access.removed_logs.items()):
+            if state.sharding.shard(shard) is None:
+                kept = self._service.events_page(log, _local(request, log, shard))
+                await self._renumber(kept, log, shard)
+                events = sorted(
+                    [*response.events, *kept.events], key=_sequence, reverse=request.newest_first
+                )
+                response = ListAccessEventsResponse(
+                    events=fitting(events, request.page_size or 100)
+                )  # type: ignore[arg-type]
+        return response, None
+
+    async def _renumber(
+        self, response: ListAccessEventsResponse, log: AccessLog, shard: int
+    ) -> None:
         firsts: dict[int, int] = {}
-        time_slice = TimeSlice(self._replica.clock)
+        slot, time_slice = shard % SHARD_SLOTS, TimeSlice(self._replica.clock)
         for event in response.events:
             time_ms = event.time.ToMilliseconds()
             if time_ms not in firsts:
-                firsts[time_ms] = _first_of_its_time(access, event.sequence, time_ms)
+                firsts[time_ms] = _first_of_its_time(log, event.sequence, time_ms)
             place = min(max(0, event.sequence - firsts[time_ms]), PLACES - 1)
-            event.sequence = TIME_BASE + (time_ms * SHARD_SLOTS + self._slot) * PLACES + place
+            event.sequence = TIME_BASE + (time_ms * SHARD_SLOTS + slot) * PLACES + place
             await time_slice.pause_if_expired()
-        return response, None
 
-    def _last_up_to(self, access: Access, number: int) -> int:
-        """This shard's sequence of its last event whose number is not higher, or 0."""
-        time_ms, (slot, place) = _time_ms(number), divmod(number % (SHARD_SLOTS * PLACES), PLACES)
-        end = _end_before(access, time_ms + (slot >= self._slot))
-        if slot == self._slot and place < PLACES - 1:
-            first = _first_from(access, _end_before(access, time_ms) + 1)
-            if first is not None and first.time_ms == time_ms:
-                return min(end, first.sequence + place)
-        return end
+
+def _local(request: ListAccessEventsRequest, log: AccessLog, shard: int) -> ListAccessEventsRequest:
+    """The request, with its position as a sequence number of one shard's log."""
+    after = number = request.after_sequence
+    if number >= TIME_BASE:
+        after = _last_up_to(log, shard % SHARD_SLOTS, number - request.newest_first)
+        if request.newest_first:
+            following = _first_from(log, after + 1)
+            after = following.sequence if following else log.last_sequence + 1
+    elif number > 0 and shard != HOME:
+        after = int(request.newest_first)  # home's own number, from before there were shards
+    local: ListAccessEventsRequest = changed(request, after_sequence=after)
+    return local
+
+
+def _last_up_to(access: AccessLog, own_slot: int, number: int) -> int:
+    """A log's sequence of its last event whose number is not higher, or 0."""
+    time_ms, (slot, place) = _time_ms(number), divmod(number % (SHARD_SLOTS * PLACES), PLACES)
+    end = _end_before(access, time_ms + (slot >= own_slot))
+    if slot == own_slot and place < PLACES - 1:
+        first = _first_from(access, _end_before(access, time_ms) + 1)
+        if first is not None and first.time_ms == time_ms:
+            return min(end, first.sequence + place)
+    return end
 
 
 def _time_ms(number: int) -> int:
     return (number - TIME_BASE) // (SHARD_SLOTS * PLACES)
 
 
-def _first_of_its_time(access: Access, sequence: int, time_ms: int) -> int:
+def _first_of_its_time(access: AccessLog, sequence: int, time_ms: int) -> int:
     before = max(_nearest(access, "before", sequence), key=_sequence, default=None)
     if before is None or before.time_ms < time_ms:
         return sequence
@@ -110,7 +137,7 @@ def _first_of_its_time(access: Access, sequence: int, time_ms: int) -> int:
     return first.sequence if first else sequence
 
 
-def _end_before(access: Access, time_ms: int) -> int:
+def _end_before(access: AccessLog, time_ms: int) -> int:
     """The sequence of the last retained event before a time, or 0."""
 
     def is_end(sequence: int) -> bool:
@@ -120,12 +147,12 @@ def _end_before(access: Access, time_ms: int) -> int:
     return bisect_left(range(access.last_sequence + 1), True, key=is_end)
 
 
-def _first_from(access: Access, sequence: int) -> AccessEvent | None:
+def _first_from(access: AccessLog, sequence: int) -> AccessEvent | None:
     return min(_nearest(access, "after", sequence - 1), key=_sequence, default=None)
 
 
-def _nearest(access: Access, direction: str, sequence: int) -> Iterator[AccessEvent]:
+def _nearest(access: AccessLog, direction: str, sequence: int) -> Iterator[AccessEvent]:
     """From each part of the log, the event next to a sequence."""
-    for log in access.admin_events, access.definition_events, access.run_events:
+    for log in access.parts():
         if (event := next(getattr(log, direction)(sequence), None)) is not None:
             yield event

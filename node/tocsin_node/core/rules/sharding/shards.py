@@ -40,11 +40,15 @@ def set_shard_state(state: State, command: SetShardState) -> Result:
     if _ORDER.index(command.state) < _ORDER.index(shard.state):
         return Rejected(Reason.SHARD_REFUSED, f"shard {shard.id} is already {shard.state}")
     is_removal = command.state is ShardState.REMOVED and shard.state is not command.state
-    if is_removal and (refused := exclusive.refusal(state) or _not_empty(state, shard.id)):
+    if is_removal and (refused := cannot_remove(state, shard.id)):
         return refused
     changed = replace(shard, state=command.state)
     state.sharding.put(changed)
     return Applied(changed, repeated=changed == shard)
+
+
+def cannot_remove(state: State, shard_id: int) -> Rejected | None:
+    return exclusive.refusal(state) or _not_empty(state, shard_id)
 
 
 def _not_empty(state: State, shard_id: int) -> Rejected | None:
