@@ -123,6 +123,9 @@ ifeq ($(SIM),scheduler)
 else ifeq ($(SIM),product)
 # Every feature with two teams, judged by the manual: 2,000 seeds, with the same ARGS.
 	$(BIN)/python -m tests.product_sim $(ARGS)
+else ifeq ($(SIM),sharded)
+# The same while shards change, and compared with one group: 500 seeds, with the same ARGS.
+	$(BIN)/python -m tests.product_sim.sharded --seeds 500 $(ARGS)
 else ifeq ($(SIM),shards)
 # Moves between shards on virtual time: 2,000 seeds, with the same ARGS.
 	$(BIN)/python -m tests.shards.move_sim $(ARGS)
@@ -136,11 +139,12 @@ else ifdef RAFT
 else
 	@mkdir -p build
 # The table comes at the end, whatever the random tests find.
-	@echo 'first random histories and requests: about 20 minutes; random workloads: about 10; then drills: about 40'
+	@echo 'first random histories and requests: about 40 minutes; random workloads: about 10; then drills: about 40'
 	@set -x; failed=; \
 	$(BIN)/python -m tests.sim.membership || failed=1; \
 	$(BIN)/python -m tests.scheduler_sim || failed=1; \
 	$(BIN)/python -m tests.product_sim || failed=1; \
+	$(BIN)/python -m tests.product_sim.sharded --seeds 500 || failed=1; \
 	$(BIN)/python -m tests.shards.move_sim || failed=1; \
 	TOCSIN_TEST_SEED=$${TOCSIN_TEST_SEED:-$$(date +%s)} TOCSIN_FUZZ_SEED=$${TOCSIN_FUZZ_SEED:-$$(date +%s)} \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
