@@ -637,8 +637,9 @@ def _filter(
     wanted = run_filter(text, faults, is_export=is_export, operates=operates)
     if wanted.reads_params and not faults.found:
         caller, purpose = context.caller, "to filter by a parameter"
-        if parent.namespace or not caller.scopes[Role.OPERATOR]:
-            caller.require(Role.OPERATOR, parent.namespace or ALL, purpose)
+        namespace = namespace_of(parent.job) if parent.job else parent.namespace
+        if namespace or not caller.scopes[Role.OPERATOR]:
+            caller.require(Role.OPERATOR, namespace or ALL, purpose)
     return wanted
 
 

@@ -21,7 +21,7 @@ from tocsin_node.core.movement import ArrivalStep
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
-from tocsin_node.service import _convert, _export
+from tocsin_node.service import _export
 from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service.context import CallContext
@@ -132,7 +132,7 @@ class ShardExport:
                 fits = count < _export.SCANNED_MAX or scanned == start.after
                 held = parent.holds(run.job)
                 if fits and held and wanted.matches(run, state.spec_of(run)):
-                    proto = _convert.run(state, run)
+                    proto = _export.exported(state, run)
                     if fits := page.takes(proto.ByteSize()):
                         response.runs.append(proto)
                         keys.append(key)
