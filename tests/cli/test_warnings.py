@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.docs.pages import ROOT
 from tocsin import Worker
 
 MERGES = "one run may cover several scheduled times"
@@ -226,3 +227,21 @@ async def test_a_resume_counts_separate_runs(team):
     assert "starting now: 5 occurrences from the pause" in team.tocsin("job resume a").stderr
     await team.cluster.advance(5)
     assert team.started == ["a"] * 5
+
+
+async def test_validate_gives_the_same_warnings_without_a_cluster(team):
+    text = "[{job: a, every: 1h, handler: h}, {job: b, every: 1h, handler: h, needs: a}]"
+    (line,) = warnings(team.tocsin("job validate -f -", text))
+    assert [line] == warnings(team.tocsin("job apply -f -", text))
+
+
+async def test_the_pipeline_guide_processes_every_hour_after_a_pause(team):
+    page = (ROOT / "docs/guide/pipelines.md").read_text()
+    example = page.partition("# pipeline.yaml\n")[2].partition("```")[0]
+    assert not warnings(team.tocsin("job apply -f -", example))
+    team.tocsin("job pause ingest orders visits report")
+    await team.cluster.advance("50h")
+    team.tocsin("job resume ingest orders visits report")
+    for job, count in {"ingest": 50, "orders": 2, "visits": 2, "report": 2}.items():
+        runs = [run async for run in team.client.list_runs(f"default/{job}")]
+        assert [run.covers_count for run in runs] == [1] * count

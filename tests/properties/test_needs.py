@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 from msgspec.structs import replace
@@ -38,11 +39,12 @@ STARTS = ((2027, 3, 12), (2027, 3, 26), (2027, 4, 1), (2027, 10, 29), (2027, 11,
 
 
 class World:
-    def __init__(self, seed):
+    def __init__(self, seed, by_day):
+        self.by_day = by_day
         self.rng, self.m = random.Random(seed), Machine()
         rng, m = self.rng, self.m
         m.now_ms = int(datetime(*rng.choice(STARTS), tzinfo=UTC).timestamp()) * 1000 + 7_000
-        m.done(c.UseSchema(6))
+        m.done(c.UseSchema(7 if by_day else 6))
         m.limits(runs_per_job=rng.choice((1, 3, 20)))
         calendar = CalendarSpec(
             rng.choice(ZONES), windows=(Window(rng.randrange(1, 128), 0, 14_400),)
@@ -77,13 +79,22 @@ class World:
 
     def downstream(self):
         choice = self.rng.choice
-        offset_ms = choice((0, 0, 0, 2 * HOUR, -5 * HOUR))
+        offsets = (24 * HOUR, -24 * HOUR) if self.by_day else (2 * HOUR, -5 * HOUR)
+        offset_ms = choice((0, 0, 0, *offsets))
         return {
             "schedules": self.schedules(),
             "overlap": Overlap.QUEUE_ALL,
             "misfire": choice(list(Misfire)),
             "misfire_grace_ms": choice((60_000, 9 * HOUR)),
-            "needs": (Need(UP, self.rng.random() < 0.2, offset_ms, self.rng.random() < 0.3),),
+            "needs": (
+                Need(
+                    UP,
+                    self.rng.random() < 0.2,
+                    offset_ms,
+                    self.rng.random() < 0.3,
+                    same_day=self.by_day,
+                ),
+            ),
         }
 
     def table(self, name):
@@ -174,6 +185,9 @@ class World:
         first_ms, until_ms = run.covers_from_ms, run.covers_to_ms + need.offset_ms
         earlier = [ms for ms in self.times[DOWN] if ms < first_ms]
         earlier = earlier or list(self.table(DOWN).between(first_ms - 200 * HOUR, first_ms - 1))
+        after_ms = earlier[-1] + need.offset_ms if earlier else until_ms
+        if need.same_day:
+            after_ms, until_ms = self.days(need, earlier[-1:], first_ms, run.covers_to_ms)
         undecided = list(self.table(UP).between(up.mark_time_ms, until_ms))
         # An undecided time that the calendar will exclude may count either way.
         if undecided:
@@ -182,7 +196,7 @@ class World:
             are_excluded = skips and all(self.exclusion.excluded(ms // 1000) for ms in undecided)
             return None if are_excluded else False
         times = [ms for ms in self.times[UP] if ms <= until_ms]
-        needed = [ms for ms in times if earlier and ms > earlier[-1] + need.offset_ms]
+        needed = [ms for ms in times if ms > after_ms]
         if need.only_last or not needed:
             needed = times[-1:]
         return all(
@@ -190,6 +204,22 @@ class World:
             for ms in needed
             if ms not in self.excluded
         )
+
+    def days(self, need, previous, first_ms, last_ms):
+        """The window of a need that matches by day, from the local date of every quarter hour."""
+        zone = ZoneInfo(self.m.state.jobs[DOWN].template.schedules[0].time_zone)
+
+        def day(time_ms):
+            return datetime.fromtimestamp(time_ms // 1000, zone).toordinal()
+
+        def start_ms(number):
+            utc_ms = int(datetime.fromordinal(number).replace(tzinfo=UTC).timestamp()) * 1000
+            quarters = range(utc_ms - 15 * HOUR, utc_ms + 15 * HOUR, HOUR // 4)
+            return next(ms for ms in quarters if day(ms) == number)
+
+        first = min([day(first_ms), *(day(ms) + 1 for ms in previous)])
+        shift = need.offset_ms // (24 * HOUR)
+        return start_ms(first + shift) - 1, start_ms(day(last_ms) + shift + 1) - 1
 
     def check(self):
         judge = Judge(self.m.state)
@@ -207,8 +237,8 @@ class World:
                 self.m.done(c.FailUnmet(name, self.m.state.index, "timed out"))
 
 
-def play(seed):
-    world = World(seed)
+def play(seed, by_day):
+    world = World(seed, by_day)
     others = world.edit, world.pause_or_resume, world.repair, world.trigger, world.restart
     for _ in range(120):
         world.rng.choice([*[world.tick, world.work] * 6, *others])()
@@ -216,10 +246,10 @@ def play(seed):
     return world.counts
 
 
-@pytest.mark.parametrize("first", range(0, 60, 20))
-def test_a_run_is_released_exactly_when_the_model_says(first):
+@pytest.mark.parametrize(("first", "by_day"), [(0, False), (20, False), (40, False), (60, True)])
+def test_a_run_is_released_exactly_when_the_model_says(first, by_day):
     counts = Counter()
     for seed in range(first, first + 20):
         print("seed", seed)
-        counts += play(seed)
+        counts += play(seed, by_day)
     assert min(counts[True], counts[False]) > 100

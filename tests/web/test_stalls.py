@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
-from tocsin import Job, Permanent, Worker
+from tocsin import Job, Param, Permanent, Worker
 from tocsin.cli import cli
 from tocsin_node.service.overview import _scans
 
@@ -182,3 +182,20 @@ async def test_a_delayed_run_offers_to_start_now(web):
     assert "RunService/RescheduleRun" in await page(web, f"/runs/{run.name}")
     await web.client.reschedule_run(run.name, delay=0)
     assert "RunService/RescheduleRun" not in await page(web, f"/runs/{run.name}")
+
+
+async def test_the_review_warns_and_the_pages_show_parameters(web):
+    form = {"job": "red/digest", "queue": "red", "what": "handler", "handler": "h"}
+    form |= {"when": "cron", "cron": "0 0 * * *"}
+    form["more"] = "params: {python: 3.10, day: {type: date, default: today}}"
+    review = await page(web, "/editor/review", form)
+    assert "params.python: 3.10 is read as the number 3.1" in review
+    assert "red/digest: it uses its scheduled time" in review
+    params = [Param("day", "date", default="today")]
+    await web.client.create_job(Job(name="red/digest", handler="h", queue="red", params=params))
+    assert "Leave it empty for the day of the run" in await page(web, "/jobs/red/digest/trigger")
+    first, second = [
+        await web.client.trigger("red/digest", params={"day": f"2020-01-0{day}"}) for day in (1, 2)
+    ]
+    found = await page(web, "/runs?q=param.day%3D2020-01-02")
+    assert (first.name in found, second.name in found) == (False, True)

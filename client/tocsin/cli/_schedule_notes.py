@@ -48,8 +48,9 @@ def print_notes(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> 
 
 
 def _policy_warnings(job: Job) -> list[str]:
+    """A job with needs always has one of the two overlap policies."""
     separate = job.overlap_policy in (OverlapPolicy.QUEUE_ALL, OverlapPolicy.ALLOW)
-    if job.misfire_policy is not MisfirePolicy.ALL or separate:
+    if job.misfire_policy is not MisfirePolicy.ALL or separate or job.needs:
         return []
     return [
         "misfire all runs each missed occurrence separately only with overlap queue_all or allow"
