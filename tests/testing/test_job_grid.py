@@ -52,6 +52,7 @@ async def test_a_pipeline_shows_the_worst_state_of_each_day_in_dependency_order(
     assert counts == [(3, 3), (3, 4), (2, 2)]
     failed = found["z-ingest"][1]
     assert (failed.time, failed.run) == (day(2, 12), "default/z-ingest/20270302T120000Z")
+    assert (found["orders"][2].blocked, found["orders"][2].blocked_by) == (True, failed.run)
 
     # A trigger does not stand in for a scheduled time.
     await p.client.trigger("other")

@@ -12,6 +12,7 @@ from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.rules.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import periods
+from tocsin_node.planning.causes import Causes, Sees
 from tocsin_node.planning.graph import Member
 from tocsin_node.planning.states import ORDER, JobStates, Stretch, TimeState
 from tocsin_node.schedule import BadSchedule, load_zone
@@ -22,6 +23,7 @@ COLUMNS_MAX = 168
 COLUMNS_DEFAULT = {"day": 30, "hour": 24}
 COUNTED_MAX = 1_500  # times of one cell
 ALL_COUNTED_MAX = 600_000
+DIAGNOSED_MAX = 1_000  # waiting runs whose root cause is looked for
 STRETCHES_PER_STEP = 16
 _EARLIEST_MS, _LATEST_MS = 365 * DAY_MS, 2_932_000 * DAY_MS  # the years 1971 and 9997
 
@@ -60,7 +62,13 @@ def columns(request: pb.GetJobGridRequest, now_ms: int, faults: Violations) -> l
 
 
 def fill(
-    proto: pb.JobGrid, state: State, members: dict[str, Member], bounds: list[int], now_ms: int
+    proto: pb.JobGrid,
+    state: State,
+    members: dict[str, Member],
+    bounds: list[int],
+    *,
+    now_ms: int,
+    sees: Sees,
 ) -> Iterator[None]:
     """Adds the columns, and a row for each member."""
     for start_ms in bounds[:-1]:
@@ -68,6 +76,7 @@ def fill(
     put_time(proto.end_time, bounds[-1])
     put_time(proto.read_time, now_ms)
     most = min(COUNTED_MAX, ALL_COUNTED_MAX // max(1, len(members) * len(proto.columns)))
+    waiting: list[tuple[pb.GridCell, TimeState]] = []
     for member in _by_pipeline(members):
         job = member.job
         row = proto.rows.add(job=job.name, level=member.level)
@@ -76,7 +85,21 @@ def fill(
         yield from states.load(bounds[0], min(bounds[-1] - 1, now_ms))
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
-            yield from _summarise(row.cells.add(), states, stretches)
+            yield from _summarise(row.cells.add(), states, stretches, waiting)
+    yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
+
+
+def _mark_blocked(
+    state: State, waiting: list[tuple[pb.GridCell, TimeState]], sees: Sees
+) -> Iterator[None]:
+    causes = Causes(state)
+    for cell, each in waiting:
+        run = None if cell.blocked or each.run is None else state.runs.get(each.run.name)
+        if run is not None and (blockage := causes.of_run(run, sees)) is not None:
+            cell.blocked, cell.run = True, run.name
+            cell.blocked_by = blockage.run if blockage.is_named else ""
+            put_time(cell.time, each.time_ms)
+        yield
 
 
 def _by_pipeline(members: dict[str, Member]) -> list[Member]:
@@ -91,8 +114,12 @@ def _by_pipeline(members: dict[str, Member]) -> list[Member]:
 
 
 def _summarise(
-    cell: pb.GridCell, states: JobStates, stretches: Iterable[Stretch]
+    cell: pb.GridCell,
+    states: JobStates,
+    stretches: Iterable[Stretch],
+    waiting: list[tuple[pb.GridCell, TimeState]],
 ) -> Iterator[None]:
+    """Fills in a cell. If waiting is its state, it adds those times to `waiting`."""
     worst: list[TimeState] = []
     covering: dict[str, int] = {}
     for number, (first, size, is_exact) in enumerate(stretches, start=1):
@@ -108,6 +135,8 @@ def _summarise(
             covering[states.run_name(first)] = first.covers
         if number % STRETCHES_PER_STEP == 0:
             yield
+    if cell.state == "waiting":
+        waiting.extend((cell, each) for each in worst[:DIAGNOSED_MAX])
     if worst:
         first = min(worst, key=lambda each: (each.run is None, each.time_ms))
         put_time(cell.time, first.time_ms)

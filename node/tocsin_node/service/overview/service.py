@@ -189,7 +189,8 @@ class OverviewService(ServiceBase):
         else:
             steps = Graph(state, require_job(state, name), members).connect(sees, most)
         now_ms = self._replica.clock.now_ms()
-        for _ in chain(steps, _job_grid.fill(grid, state, members, bounds, now_ms)):
+        rows = _job_grid.fill(grid, state, members, bounds, now_ms=now_ms, sees=sees)
+        for _ in chain(steps, rows):
             await pace.pause_if_expired()
         grid.truncated |= any(member.omitted for member in members.values())
         return response

@@ -1,0 +1,143 @@
+"""The grid of jobs by day, and the repair of a pipeline from it."""
+
+import os
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from playwright.async_api import expect
+
+from tests.support.dashboard import dashboard
+from tocsin import Cron, Job, Permanent, Worker
+
+DAILY = [Cron("0 6 * * *")]
+CLICKS_MAX = 6
+
+
+@pytest.fixture
+async def served(page, monkeypatch):
+    """A cluster whose runs fail if their job and day are in `broken`."""
+    async with dashboard(monkeypatch, "2025-03-01T00:30:00Z") as (cluster, url):
+        worker, broken = Worker(slots=16), set()
+
+        @worker.handler
+        def step(ctx):
+            if (ctx.job.partition("/")[2], ctx.nominal_time.day) in broken:
+                raise Permanent("warehouse-db:5432 refused the connection")
+
+        await cluster.serve(worker)
+        yield cluster, url, broken
+        await page.goto("about:blank")
+
+
+@pytest.fixture
+def look(page, inspect):
+    """Inspects the page, and also saves it in the themes that `inspect` leaves out."""
+
+    async def check(name):
+        await page.wait_for_load_state()
+        if folder := os.environ.get("TOCSIN_SCREENSHOTS"):
+            for screen, width, scheme in (("phone", 390, "light"), ("desktop", 1360, "dark")):
+                await page.set_viewport_size({"width": width, "height": 880})
+                await page.emulate_media(color_scheme=scheme)
+                await page.screenshot(path=f"{folder}/{name}-{screen}-{scheme}.png", full_page=True)
+        await inspect(name)
+
+    return check
+
+
+async def create(cluster, name, *needs, schedules=DAILY, **options):
+    job = Job(name=name, handler="step", schedules=schedules, needs=needs, **options)
+    await cluster.client.apply_job(job)
+
+
+async def test_a_month_with_three_failures_is_repaired_from_the_overview(served, page, look):
+    (cluster, url, broken), clicks = served, []
+    cells, panel = page.locator("#job-grid td .cell"), page.locator("#repair")
+
+    async def click(name, role="link"):
+        clicks.append(name)
+        await page.get_by_role(role, name=name, exact=True).click()
+
+    await create(cluster, "data/ingest", schedules=[Cron("0 2,4 * * *")])
+    await create(cluster, "data/orders", "ingest")
+    await create(cluster, "data/visits", "ingest")
+    await create(cluster, "data/report", "orders", "visits")
+    await create(cluster, "ops/backup")
+    broken.add(("ingest", 8))
+    await cluster.advance("14d")
+    await cluster.client.pause_job("data/visits")
+    await cluster.advance("2d")
+    await cluster.client.resume_job("data/visits", skip=True)
+    await cluster.advance("13d")
+    await cluster.client.pause_queue("default")
+    await cluster.advance("3h")
+    await cluster.client.cancel_runs(["data/ingest/20250330T020000Z"])
+    await cluster.client.resume_queue("default")
+    await cluster.advance("5h")
+
+    await page.goto(url)
+    await click("Grid")
+    await click("data · 4 jobs")
+    await expect(cells).to_have_count(4 * 30)
+    for state, count in {"failed": 6, "skipped": 2, "cancelled": 1, "blocked": 3}.items():
+        await expect(page.locator(f"#job-grid td .{state}")).to_have_count(count)
+    await look("grid-4")
+
+    broken.clear()
+    await click("Repair")
+    await expect(panel).to_contain_text("will run with the current definition")
+    await look("grid-4-plan")
+    await click("Start repair", "button")
+    await page.wait_for_url("**repair=started**")
+    await cluster.advance("1m")
+    await expect(panel).to_contain_text("Every scheduled time in this period is done.")
+    await expect(page.locator("#job-grid td .succeeded")).to_have_count(4 * 30)
+    assert len(clicks) <= CLICKS_MAX
+    await look("grid-4-repaired")
+
+
+async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, click):
+    (cluster, url, broken), panel = served, page.locator("#repair")
+    await create(cluster, "data/ingest")
+    broken.add(("ingest", 1))
+    await cluster.advance("1d")
+    await cluster.client.pause_queue("default")
+    await page.goto(f"{url}/jobs/data/ingest")
+    await click("Grid", "link")
+    await click("Repair", "link")
+    await page.wait_for_load_state()
+    await click("Start repair")
+    await expect(panel).to_contain_text("Repairing. 1 time running or waiting.")
+    await cluster.client.resume_queue("default")
+    await cluster.advance("1m")
+    await expect(panel).to_contain_text("The repair has ended, and 1 time still needs repair.")
+    await expect(panel.get_by_role("button", name="Repair again")).to_be_visible()
+
+
+async def test_sixty_jobs_keep_their_names_and_dates_in_view(served, page, look):
+    cluster, url, broken = served
+    steps = ("extract", "validate", "load-into-the-reporting-warehouse", "publish")
+    for team in range(15):
+        names = [f"source-{team:02}-{step}" for step in steps]
+        for at, name in enumerate(names):
+            await create(cluster, f"data/{name}", *names[max(at - 1, 0) : at])
+    broken.update({("source-00-validate", 26), ("source-02-extract", 1)})
+    await cluster.advance("7h")
+    first = datetime(2025, 2, 1, tzinfo=UTC)
+    await cluster.client.backfill(
+        "data/source-00-extract", first, first + timedelta(days=28), again=True, downstream=True
+    )
+    await cluster.client.pause_job("data/source-01-extract")
+    await cluster.advance("2d")
+    await cluster.client.resume_job("data/source-01-extract")
+    await cluster.advance("1m")
+
+    await page.goto(f"{url}/grid?namespace=data")
+    await expect(page.locator("#job-grid tbody tr")).to_have_count(60)
+    await expect(page.locator("#notable")).to_contain_text("1 run covering 2 times")
+    await look("grid-60")
+    await page.set_viewport_size({"width": 390, "height": 800})
+    last = page.locator("#job-grid tbody tr").last
+    await page.locator(".periods").evaluate("box => { box.scrollTop = 1e6; box.scrollIntoView() }")
+    await expect(last.get_by_role("rowheader")).to_be_in_viewport()
+    await expect(page.locator("#job-grid thead th").last).to_be_in_viewport()
