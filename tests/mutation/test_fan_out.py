@@ -96,7 +96,7 @@ MUTATIONS = (
     Mutation(
         "resume --skip keeps the children that are not created",
         parents._cancel_uncreated,
-        "if left:",
+        "if left or (family.created < family.count and children.is_stopped(parent)):",
         "if False:",
         run(SKIP, 0, 1, 1, ["SUCCEEDED"], "CANCELLED"),
     ),
