@@ -200,6 +200,8 @@ class JobStates:
             for run in runs:
                 if self._job.template.after and run.cause is not Cause.AFTER:
                     continue  # A trigger does not stand in for an upstream job's time.
+                if run.origin.only and run.state is RunState.SUCCEEDED:
+                    continue  # A partial run is no success of its job.
                 period = run.origin.period
                 time_ms = period.nominal_time_ms if period else run.due_time_ms
                 if first_ms <= time_ms <= last_ms:

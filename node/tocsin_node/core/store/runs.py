@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from itertools import chain
 
 from tocsin_node.core.model import (
     Cause,
@@ -76,8 +77,16 @@ def retain(state: State, own: RunIndex) -> None:
     One log entry may evict only about `RUNS_DROPPED_MAX` runs. If it reaches that limit, the rest
     are evicted when the job's next run ends.
     """
-    most = state.jobs[own.name].template.keep_runs or state.limits.runs_per_job
+    spec = state.jobs[own.name].template
+    most = spec.keep_runs or state.limits.runs_per_job
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:
+        if (
+            spec.fan_out is not None
+            and own.done
+            and state.runs[next(reversed(own.done))].origin.only
+        ):
+            retire_run(state, _oldest_after_partial(state, own))
+            continue
         names = own.done or own.failed
         if len(own.done) == 1 and own.failed and state.schema >= 5:
             # Keep the newest run, or a job that has recovered would still appear to fail.
@@ -85,6 +94,13 @@ def retain(state: State, own: RunIndex) -> None:
             if done.end_index > failed.end_index:
                 names = own.failed
         retire_run(state, next(iter(names)))
+
+
+def _oldest_after_partial(state: State, own: RunIndex) -> str:
+    """The run to evict if the newest in `own.done` is partial, and so hides no earlier result."""
+    newest, last = next(reversed(own.done)), last_finished(state, own.name)
+    kept = newest, last and last.name
+    return next((name for name in chain(own.done, own.failed) if name not in kept), newest)
 
 
 def remove_run(state: State, name: str) -> Run:

@@ -128,7 +128,7 @@ def _newest_run(
     state: State, job: Job, at_ms: int, most: int, results: list[TimeState]
 ) -> Iterator[None]:
     for run in _runs(state, job, most):
-        if run.create_time_ms <= at_ms:
+        if run.create_time_ms <= at_ms and not run.origin.only:
             results.append(TimeState(run.create_time_ms, word(run), run))
             return
         yield
