@@ -75,7 +75,7 @@ async def test_a_job_stops_at_a_failure_and_one_part_is_tried(team):
     await team.cluster.advance(5)
     assert "only 0, 2" in team.tocsin("run get a/manual-some").stdout
     assert json.loads(team.tocsin("run get a/manual-some -o json").stdout)["only"] == ["0", "2"]
-    assert "partial" in team.tocsin("run list --job a").stdout
+    assert "partial" in team.tocsin("run list a").stdout
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,9 @@ async def test_a_parent_names_its_failed_hosts_and_carries_the_end_of_an_error(f
     await f.job(each_host=True)
     await f.client.apply_job(Job(name="ops", handler="none", notify=Notify(jobs=["j"])))
     f.broken, f.seconds = {"web2", "web4"}, {"web4": 3}
-    run = await f.run()
+    triggered = await f.client.trigger("j")
+    await f.cluster.advance(10)
+    run = await f.client.get_run(triggered.name)
     assert "2 of 4 hosts succeeded, 2 failed (web2, web4); first: web2: " in run.state_reason
     assert "disk full" not in run.state_reason  # a viewer reads it
     assert run.children.failed == ("web2", "web4")
@@ -66,7 +68,7 @@ async def test_a_parent_names_its_failed_hosts_and_carries_the_end_of_an_error(f
     assert "(web2, web4)" in event.error_message
     assert event.error_message.endswith("disk full on web2")
     with pytest.raises(RunFailed, match=r"(?s)web2, web4.*disk full on web2"):
-        await f.client.wait_run(run.name, check=True)
+        await triggered.wait(check=True)
 
     f.broken.clear()
     f.seconds.clear()
@@ -219,7 +221,7 @@ async def test_wrong_choices_are_refused(f):
     with pytest.raises(InvalidArgument, match="only with parts or each_host"):
         await f.job(stop_on_failure=True)
     await f.client.trigger("j", only=[1], request_id="a")
-    with pytest.raises(InvalidArgument, match="different request"):
+    with pytest.raises(InvalidArgument, match="request id a was used"):
         await f.client.trigger("j", only=[2], request_id="a")
 
 

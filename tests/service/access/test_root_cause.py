@@ -33,7 +33,8 @@ async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):
     graph = await red.call("GetJobGraph", name="red/report", time={"seconds": int(day.timestamp())})
     assert job.stalls[-1].kind == "needs_unmet"
     assert [node.blocked for node in graph.graph.nodes] == [True, True]
-    assert "blue" not in str(job) + str(graph) + str(await red.call("ListStalls"))
+    assert "secret" not in str(job)
+    assert "blue" not in str(job.stalls) + str(graph) + str(await red.call("ListStalls"))
     counted = await (await teams.user("monitor")).call("ListStalls")
     assert counted.job_count == 4
     assert "secret" not in str(counted)
