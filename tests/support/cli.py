@@ -306,6 +306,8 @@ class FakeClient:
 
     def get_run(self, name: str, *, stale_ok: bool = False) -> Run:
         self._note("get_run", name, stale_ok=stale_ok)
+        if not self.runs:
+            raise NotFound(f"no run {name}", reason="RUN_NOT_FOUND")
         return self.runs[0]
 
     def list_runs(

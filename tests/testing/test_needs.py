@@ -64,7 +64,7 @@ async def test_a_failed_hour_holds_up_its_day_alone_until_it_is_retried(p):
     p.broken.add("ingest 02 14:00")
     await p.to("04 00:01")
     assert p.of("load") == ["02 00:00", "04 00:00"]
-    repair = "tocsin run retry default/ingest/20270302T140000Z"
+    repair = "tocsin job repair default/ingest --from {0} --to {0}".format("2027-03-02T14:00:00Z")
     assert await p.reason("load/20270303T000000Z") == (
         "waits for its needs: 23 of 24 done; default/ingest at 2027-03-02T14:00:00Z failed; "
         f"run: {repair}"
@@ -74,7 +74,7 @@ async def test_a_failed_hour_holds_up_its_day_alone_until_it_is_retried(p):
 
     await p.cluster.kill_leader()
     p.broken.clear()
-    await p.client.retry_runs([repair.rsplit(maxsplit=1)[-1]])
+    await p.client.retry_runs([stall.blocked_by])
     await p.cluster.advance(5)
     assert p.ran[-2:] == ["ingest 02 14:00", "load 03 00:00"]
 
@@ -134,7 +134,7 @@ async def test_a_paused_upstream_is_not_met_and_its_skipped_times_need_a_backfil
     await p.cluster.advance(5)
     assert p.ran == ["relaxed 01 02:00"]
     assert (await p.reason("b/20270301T020000Z")).endswith(
-        "run: tocsin job backfill default/a --from 2027-03-01T01:00:00Z --to 2027-03-01T01:00:00Z"
+        "run: tocsin job repair default/a --from 2027-03-01T01:00:00Z --to 2027-03-01T01:00:00Z"
     )
     await p.client.backfill("a", day(1, 1), day(1, 1), downstream=True)
     await p.cluster.advance(5)
@@ -270,5 +270,7 @@ async def test_the_repair_of_an_unmet_upstream_run_names_the_run_that_failed_fir
     await p.job("d", "0 0 * * *", "c")
     p.broken.add("a 02 00:00")
     await p.to("02 00:01")
-    repair = "run: tocsin run retry default/a/20270302T000000Z --downstream"
+    repair = (
+        "run: tocsin job repair default/a --from 2027-03-02T00:00:00Z --to 2027-03-02T00:00:00Z"
+    )
     assert (await p.reason("d/20270302T000000Z")).endswith(repair)

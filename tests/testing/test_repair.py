@@ -232,3 +232,16 @@ async def test_bad_requests_are_refused(p, monkeypatch):
     ):
         with pytest.raises(InvalidArgument, match=words):
             await p.client.repair(*arguments, **options)
+
+
+async def test_a_cancelled_run_that_a_backfill_waits_for_is_repaired(p):
+    await p.job("a", DAILY)
+    await p.job("b", DAILY, "a")
+    await p.to("01 12:00")
+    await p.client.pause_queue("default")
+    await p.client.backfill("a", day(1), again=True, downstream=True, request_id="x")
+    await p.cluster.advance(1)
+    await p.client.cancel_runs(["default/a/20270301T010000Z~x"])
+    await p.client.resume_queue("default")
+    _, after = await repaired(p, "a", day(1))
+    assert (p.ran, after.complete) == (["a 01 01:00", "b 01 01:00"], True)

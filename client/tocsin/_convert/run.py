@@ -61,6 +61,7 @@ def from_run(message: run_pb2.Run) -> Run:
         hand_retry_count=message.hand_retry_count,
         awaits_needs=message.awaits_needs,
         blocked_by=message.blocked_by,
+        outdated=message.outdated,
         uncounted_drains_left=message.uncounted_drains_left,
         start_deadline_time=optional_time(message, "start_deadline_time"),
         parent=message.parent,

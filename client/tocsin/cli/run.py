@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import islice
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 LIST_LIMIT = 100
+OUTDATED_CHECKS_MAX = 50  # runs whose definition `retry` compares with their job's
 
 _OUTPUT_ROLES = {"operator", "editor", "admin"}
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
@@ -535,6 +537,10 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     if _by_filter(names, bulk["filter_"], bulk["job"]):
         if bulk["downstream"]:
             raise click.UsageError("--downstream needs the names of runs, not a --filter")
+        if not bulk["current"]:
+            with settings.client() as client, contextlib.suppress(ApiError):
+                filter_ = "" if bulk["filter_"].strip() == "*" else bulk["filter_"]
+                _note_outdated(client.list_runs(parent_of(bulk["job"]), filter_))
         refused = _sweep(
             settings,
             lambda client, **options: client.retry_matching(
@@ -561,6 +567,8 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
         names = tuple(_run_or_newest(client, name) for name in names)
+        if not bulk["current"]:
+            _note_outdated(_readable(client, names))
         results = client.retry_runs(
             names,
             current_definition=bulk["current"],
@@ -568,6 +576,22 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             downstream=bulk["downstream"],
         )
     _show_results(ctx, settings, results, done="requeued")
+
+
+def _readable(client: Client, names: Iterable[str]) -> Iterator[Run]:
+    for name in names:
+        with contextlib.suppress(ApiError):  # The retry reports its own errors.
+            yield client.get_run(name)
+
+
+def _note_outdated(runs: Iterable[Run]) -> None:
+    """Warns if one of the first runs to retry has an earlier definition of its job."""
+    ended = (run for run in islice(runs, OUTDATED_CHECKS_MAX) if run.end_time)
+    if run := next((run for run in ended if run.outdated), None):
+        _output.note(
+            f"warning: the job has changed since {run.name} ran, and this retry uses the old "
+            "definition; --current or tocsin job repair uses the new one"
+        )
 
 
 def _run_or_newest(client: Client, name: str) -> str:

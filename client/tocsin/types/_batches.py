@@ -80,6 +80,7 @@ class Backfill:
         downstream: The downstream jobs that it reruns, in order. The counts include their runs.
         left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
         failed_count: If it has downstream jobs, how many of its runs failed or were cancelled.
+        notes: Why part of the requested range is left out. Only `backfill` sets it.
     """
 
     id: int
@@ -97,6 +98,7 @@ class Backfill:
     downstream: Sequence[JobTimes] = ()
     left_out: Sequence[str] = ()
     failed_count: int = 0
+    notes: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

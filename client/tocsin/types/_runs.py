@@ -161,6 +161,7 @@ class Run:
         attempt_count: The number of attempts used so far.
         max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
         awaits_needs: It is pending because it waits for `Job.needs`.
+        outdated: It has not succeeded, and an edit has since changed what its job's runs do.
         blocked_by: If it waits for its needs, or failed for them, the failed or cancelled run that
             is the root cause. Only `get_run` sets it, and only if the caller may view that run.
         parent: For a child, the name of its parent; otherwise empty.
@@ -221,6 +222,7 @@ class Run:
     host: str = ""
     children: Children | None = None
     blocked_by: str = field(default="", compare=False)
+    outdated: bool = field(default=False, compare=False)
 
     @property
     def job(self) -> str:

@@ -3220,6 +3220,7 @@ class Backfill(_message.Message):
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     FAILED_COUNT_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """The log index of the entry that started it, or 0 if it was only counted."""
     job: _builtins.str
@@ -3264,6 +3265,10 @@ class Backfill(_message.Message):
     def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Downstream jobs that the caller may view but not run. Set only if it was only counted."""
 
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Why part of the requested range is left out, and what to do. Set only by BackfillJob."""
+
     def __init__(
         self,
         *,
@@ -3282,10 +3287,11 @@ class Backfill(_message.Message):
         downstream: _abc.Iterable[Global___JobTimes] | None = ...,
         left_out: _abc.Iterable[_builtins.str] | None = ...,
         failed_count: _builtins.int = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "end_time", b"end_time", "from_time", b"from_time", "last_time", b"last_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "downstream", b"downstream", "end_time", b"end_time", "failed_count", b"failed_count", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "left_out", b"left_out", "max_concurrent_runs", b"max_concurrent_runs", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "downstream", b"downstream", "end_time", b"end_time", "failed_count", b"failed_count", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "left_out", b"left_out", "max_concurrent_runs", b"max_concurrent_runs", "notes", b"notes", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,7 @@ from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.result import Applied
 from tocsin_node.core.rules import holds, parents
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.ready import sequence_number
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -49,7 +50,8 @@ class _Waiting:
         is_exempt = holds.is_holding(state, run.job) and not holds.is_held(state, run)
         group = run.version, state.pauses[run.job].hold_index if is_exempt else 0
         time_ms = run.ready_time_ms if run.ready_time_ms > now_ms else run.due_time_ms
-        item = time_ms, known[1][1] if known else next(self._numbers), run.name
+        number = known[1][1] if known else sequence_number(run.origin, next(self._numbers))
+        item = time_ms, number, run.name
         insort(self.by_job.setdefault(run.job, {}).setdefault(group, []), item)
         self._places[run.name] = group, item
 

@@ -115,7 +115,7 @@ class BlockedJobs:
             return None
         root = self._causes.of_run(last, self._sees)
         if root is not None and root.is_named and root.run:
-            return self._blocked(replace(root, has_unmet=True))
+            return self._blocked(root)
         message, since_ms = f"upstream job {name} failed", last.end_time_ms
         return Blocked(Kind.UPSTREAM_FAILED, name, message, failed_run=last.name, since_ms=since_ms)
 

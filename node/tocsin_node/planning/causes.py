@@ -30,7 +30,6 @@ class Blockage:
     run: str  # its failed or cancelled run; "" if none is stored
     waiter: Run  # the run that needs this time directly
     first: Gap  # the blocked run's own need that leads to `gap`
-    has_unmet: bool  # a run in between has failed as `upstream-unmet`, and needs a retry too
     is_named: bool  # the reader may view the job of `gap`
 
 
@@ -73,14 +72,13 @@ class Causes:
         self._left = EXAMINED_MAX
         if not (is_waiting(run) or unmet_cause(run)) or (first := self._link(run)) is None:
             return None
-        link, has_unmet = first, False
+        link = first
         while link.next is not None and sees(link.gap.job):
-            has_unmet |= link.gap.why is Why.FAILED
             link = link.next
         gap = link.gap if link.gap.needs_repair else replace(link.gap, why=Why.BLOCKED)
         failed = link.run.name if link.run is not None and gap.is_failure else ""
         own = gap if link is first else first.gap
-        return Blockage(gap, failed, link.waiter, own, has_unmet, sees(gap.job))
+        return Blockage(gap, failed, link.waiter, own, sees(gap.job))
 
     def _link(self, run: Run) -> _Link | None:
         """The way to a run's most serious cause. Among equal causes, the earliest time wins."""
@@ -123,18 +121,15 @@ class Causes:
         """The command that removes a cause; "" if the reader cannot know it."""
         gap, waiter = blockage.gap, blockage.waiter
         first, last = time_text(gap.time_ms), time_text(gap.last_ms or gap.time_ms)
-        backfill = f"tocsin job backfill {gap.job} --from {first} --to {last}"
+        repair = f"tocsin job repair {gap.job} --from {first} --to {last}"
         override = f"tocsin run retry {waiter.name} --ignore-needs"
-        if blockage.run:
-            return f"tocsin run retry {blockage.run}" + " --downstream" * blockage.has_unmet
-        if gap.is_failure:
-            is_chain = bool(waiter.origin.rerun) or blockage.has_unmet
-            return f"{backfill} --again" + " --downstream" * is_chain
         return {
+            Why.FAILED: repair,
+            Why.CANCELLED: repair,
             Why.DELETED: override,
             Why.UNSCHEDULED: override,
             Why.UNKNOWN: override,
-            Why.SKIPPED: backfill,
+            Why.SKIPPED: repair,
             Why.PAUSED: f"tocsin job resume {gap.job}",
         }.get(gap.why, "")
 

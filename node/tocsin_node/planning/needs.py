@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tocsin_node.core.command import NeededTimes
 from tocsin_node.core.model import (
+    FINAL_STATES,
     SCHEDULED_CAUSES,
     SECOND_MS,
     Cause,
@@ -110,7 +111,9 @@ def questions(state: State, run: Run) -> list[Question]:
     """What a run waits for. It follows its job's current needs, so that an edit can release it."""
     job = state.jobs[run.job]
     after_ms = run.stage.released_to_ms or windows.previous_ms(state, job, run.covers_from_ms or 0)
-    found = []
+    # A scheduled run that a repair retried depends only on the ledger, so it outlives the record.
+    is_tied = run.cause is Cause.BACKFILL or run.origin.rerun in state.reruns
+    found, rerun = [], run.origin.rerun if is_tied else 0
     for need in job.template.needs:
         upstream = state.job(need.job)
         replaced = (
@@ -122,7 +125,7 @@ def questions(state: State, run: Run) -> list[Question]:
         if need.same_day and (released_ms := run.stage.released_to_ms):
             first_ms = min(windows.timetable(job).next_after(released_ms) or last_ms, last_ms)
         window = windows.window(job.template, need, after_ms, last_ms, first_ms)
-        found.append(Question(need, *window, run.origin.rerun, replaced))
+        found.append(Question(need, *window, rerun, replaced))
     return found
 
 
@@ -204,6 +207,7 @@ class _Upstream:
         # The times whose result may differ from that of their neighbours.
         own = {run.nominal_time_ms or 0 for run in self._runs}
         self._special = sorted(own.union(stored.times() if stored else ()))
+        self._queued = reruns.queued(state, job)
 
     def answer(self, question: Question) -> Answer:
         job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
@@ -258,10 +262,18 @@ class _Upstream:
             if (result := self._reader.at(time_ms)) is not None
         }
         if part is not None:
-            results.update(part.between(after_ms, question.until_ms))
-            for run in reruns.unfinished(self._state, question.rerun, self._job.name):
-                if after_ms < (time_ms := run.nominal_time_ms or 0) <= question.until_ms:
-                    results[time_ms] = run.state  # it may have been retried
+            listed = part.between(after_ms, question.until_ms)
+            if self._state.reruns[question.rerun].is_repair:  # The ledger has the last word.
+                listed = {ms: listed[ms] for ms in listed if self._ledger.range_at(ms) is None}
+            results.update(listed)
+            for run in self._runs:  # A time may have been retried or repaired since.
+                owner = self._state.reruns.get(run.origin.rerun)
+                is_again = owner is not None and (owner.id == question.rerun or owner.is_repair)
+                if is_again and run.state not in FINAL_STATES and run.nominal_time_ms in listed:
+                    results[run.nominal_time_ms or 0] = run.state
+        for queued in self._queued:
+            times = queued.queued(after_ms, question.until_ms)
+            results.update(dict.fromkeys(times, RunState.PENDING))
         return results
 
     def _stretches(

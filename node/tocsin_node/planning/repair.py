@@ -205,7 +205,9 @@ class Survey:
         queued = self._queued(job, first_ms, last_ms)
         states, found = JobStates(self.state, job), Findings(job, not self.may_run(job.name))
         yield from states.load(first_ms, last_ms)
-        for each in states.times(first_ms, last_ms):
+        awaited = self._awaited_failures(job, first_ms, last_ms)
+        for shown in states.times(first_ms, last_ms):
+            each = awaited.get(shown.time_ms, shown) if shown.state == "succeeded" else shown
             self._examined += 1
             if self._examined > TIMES_MAX:
                 raise TooLarge(f"more than {TIMES_MAX} times to examine; repair a shorter period")
@@ -273,6 +275,20 @@ class Survey:
                     busy = list(reruns.unfinished(state, change.id, job.name))
                     has_room = len(busy) < Order.read(change.subject).at_once
                 self.in_progress |= has_room and not holds.is_holding(state, job.name)
+        return found
+
+    def _awaited_failures(self, job: Job, first_ms: int, last_ms: int) -> dict[int, TimeState]:
+        """The unsuccessful times of backfills whose downstream runs still wait.
+
+        Those runs need the backfill's own result, even where the time also has a success.
+        """
+        found = {}
+        for rerun in self.state.reruns.values() if job.name in self.state.needed_by else ():
+            part = None if rerun.is_repair else rerun.of_job(job.name)
+            if part and part.uid == job.uid and reruns.downstream_runs(self.state, rerun.id):
+                for time_ms, result in part.between(first_ms - 1, last_ms).items():
+                    if result in (RunState.FAILED, RunState.CANCELLED):
+                        found[time_ms] = TimeState(time_ms, result.name.lower())
         return found
 
     def _count(self, found: Findings, each: TimeState, *, is_stale: bool, judge: Judge) -> None:

@@ -11,6 +11,7 @@ from tocsin.params import text_of
 from tocsin.v1 import calendar_pb2, job_pb2, run_pb2, worker_pb2
 from tocsin_node.admission.enums import to_proto
 from tocsin_node.admission.params import values_of
+from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -273,6 +274,8 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         hand_retry_count=stored.hand_retry_count,
         awaits_needs=stored.awaits_needs and stored.state is RunState.PENDING,
     )
+    if stored.state is not RunState.SUCCEEDED and (job := state.job(stored.job)) is not None:
+        proto.outdated = job.version != stored.version and not same_execution(spec, job.spec)
     put_time(proto.start_deadline_time, rules.deadline_ms(state, stored))
     put_period(proto, stored.origin.period)
     put_time(proto.due_time, stored.due_time_ms)

@@ -90,3 +90,37 @@ async def test_a_dry_run_of_a_retry_checks_the_current_definition(teams):
     user = await teams.user("operator:red")
     found = await user.call("RetryRuns", names=[run], current_definition=True, validate_only=True)
     assert "current parameters" in found.results[0].status.message
+
+
+async def test_a_repair_runs_and_names_only_what_the_caller_may(teams):
+    above = []
+    for name in ("blue/a", "red/b", "blue/c"):
+        queue = name.partition("/")[0]
+        job = Job(name=name, handler="h", queue=queue, schedules=[Cron("@daily")], needs=above)
+        await teams.admin.create_job(job)
+        above = [name]
+    start = datetime(2024, 1, 1, tzinfo=UTC)
+    await teams.admin.backfill("blue/a", start, start, again=True, downstream=True, request_id="x")
+    while not (await teams.admin.get_backfill("blue/a")).end_time:
+        await asyncio.sleep(0.02)
+    names = [f"{job}/20240101T000000Z~x" for job in ("blue/c", "red/b", "blue/a")]
+    await teams.admin.cancel_runs(names)
+    request = {"name": "red/b", "from_time": (time := {"seconds": 1_704_067_200}), "to_time": time}
+
+    async def repair(*roles, **more):
+        user = await teams.user("operator:red", *roles)
+        found = (await user.call("RepairJob", **request, **more)).repair
+        return found, [(each.job, each.left_out) for each in found.jobs]
+
+    found, jobs = await repair(validate_only=True)
+    assert (jobs, "blue" in str(found)) == ([("red/b", False)], False)
+    assert (await repair("operator:blue", validate_only=True))[0].run_count == 3
+    found, jobs = await repair("viewer:blue", request_id="1")
+    assert (found.run_count, jobs) == (1, [("blue/a", True), ("red/b", False), ("blue/c", True)])
+    while not (await teams.admin.get_backfill("red/b")).end_time:
+        await asyncio.sleep(0.02)
+    states = [(await teams.admin.get_run(name)).state.name for name in names]
+    assert states == ["CANCELLED", "PENDING", "CANCELLED"]
+    red = await teams.user("operator:red")
+    refused = await red.error("RepairJob", **request, other_jobs=["blue/a"], request_id="2")
+    assert refused.reason == "PERMISSION_DENIED"

@@ -15,7 +15,7 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.errors import ApiError
 from tocsin.schedule import Every
-from tocsin.types import Backfill, Job
+from tocsin.types import Backfill
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -80,6 +80,7 @@ def backfill(
     Occurrences that ran, were covered by another run, or are excluded by a calendar are left out,
     so repeating a backfill is safe. The backfill continues in the cluster after this command exits.
     With --again, every occurrence in the range runs, under a name that includes the request id.
+    To run failed occurrences too, use `tocsin job repair`.
 
     \b
     Examples:
@@ -113,13 +114,12 @@ def backfill(
                 _note_unsuccessful(client, counted)
             if downstream and counted.total_count:
                 _note_downstream(counted)
-            if dry_run or not counted.total_count:
-                words = f"would run {_times(counted.total_count)}"
-                if not counted.total_count and again:
-                    words = _why_no_times(client.get_job(name), from_time)
-                elif not counted.total_count:
-                    words = "nothing to run: no missed occurrences; --again reruns the range"
-                _show(settings, counted, words)
+            if not counted.total_count:
+                _show(settings, counted, _why_nothing(client, counted, from_time, again=again))
+                return
+            _note_left_out(counted)
+            if dry_run:
+                _show(settings, counted, f"would run {_times(counted.total_count)}")
                 return
             is_wide = bool(counted.downstream) and _plan.on_terminal()
             if (counted.total_count > ASK_ABOVE or is_wide) and not yes:
@@ -160,8 +160,21 @@ def note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
     return causes
 
 
-def _why_no_times(job: Job, from_time: datetime) -> str:
-    words = "nothing to run: the schedule has no occurrences in this range"
+def _note_left_out(counted: Backfill) -> None:
+    for note in counted.notes:
+        _output.note(f"warning: {note}")
+
+
+def _why_nothing(client: Client, counted: Backfill, from_time: datetime, *, again: bool) -> str:
+    first, last = counted.from_time, counted.to_time
+    if counted.notes and first and last and first > last:  # the whole range is left out
+        return f"nothing to run: {'; '.join(counted.notes)}"
+    _note_left_out(counted)
+    where = " in the rest of the range" if counted.notes else ""
+    if not again:
+        return f"nothing to run: no missed occurrences{where}; --again reruns the range"
+    job = client.get_job(counted.job)
+    words = f"nothing to run: the schedule has no occurrences{where or ' in this range'}"
     counts_from_creation = any(isinstance(s, Every) and not s.start_time for s in job.schedules)
     if counts_from_creation and job.create_time and from_time < job.create_time:
         words += (
@@ -196,8 +209,8 @@ def _note_unsuccessful(client: Client, counted: Backfill) -> None:
         return
     if count := sum(each.failed_count + each.cancelled_count for each in audits):
         _output.note(
-            f"warning: this leaves out {_times(count)} that failed or were cancelled; retry their "
-            f"runs (see tocsin run list {counted.job}), or use --again"
+            f"warning: this leaves out {_times(count)} that failed or were cancelled; "
+            "tocsin job repair runs those too"
         )
 
 

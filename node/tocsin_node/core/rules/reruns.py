@@ -179,14 +179,17 @@ def run_ended(state: State, run: Run) -> None:
         _record(state, own.id, run)
     if state.schema < 7 or run.cause not in SCHEDULED_CAUSES or state.jobs[run.job].deleted:
         return
-    is_repaired = bool(run.hand_retry_count) or (own is not None and own.is_repair)
-    for rerun in [each for each in state.reruns.values() if each.is_repair or is_repaired]:
+    is_repaired = own is not None and own.is_repair
+    for rerun in sorted(state.reruns.values(), key=lambda each: not each.is_repair):
+        if not (rerun.is_repair or is_repaired):
+            return
         if (part := rerun.of_job(run.job)) is None or part.uid != run.uid:
             continue
         for time_ms in times_of(state, part, run):
             was_pending = part.between(time_ms - 1, time_ms)[time_ms] is RunState.PENDING
             if rerun.is_repair if was_pending else run.state is not RunState.CANCELLED:
                 part = part.with_state(time_ms, run.state)
+            is_repaired |= was_pending
         state.reruns[rerun.id] = rerun.with_job(part)
 
 

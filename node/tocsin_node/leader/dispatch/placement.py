@@ -39,6 +39,7 @@ from tocsin_node.leader.dispatch.ready import (
     ReadyOrder,
     ReadyQueue,
     Ticket,
+    sequence_number,
 )
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.leader.loop import SLEEP_MS_MAX
@@ -141,8 +142,9 @@ class Placement:
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
             priority = min(spec.priority, caps[namespace]) if namespace in caps else spec.priority
+            order = sequence_number(origin, number)
             ticket = Ticket(
-                origin.due_time_ms, number, name, job, namespace, spec, priority, size_bytes, own
+                origin.due_time_ms, order, name, job, namespace, spec, priority, size_bytes, own
             )
             ticket.features = features.required_by(run)
             tickets[name] = ticket

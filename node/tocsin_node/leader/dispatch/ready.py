@@ -28,7 +28,7 @@ from heapq import heappop, heappush, heapreplace
 
 import msgspec
 
-from tocsin_node.core.model import JobSpec, Scope, ScopeKind
+from tocsin_node.core.model import Cause, JobSpec, Origin, Scope, ScopeKind
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.leader.dispatch.features import Features
 
@@ -48,6 +48,7 @@ SEQUENCE_MIN = 8
 # first turns, so a namespace that has not been served yet goes before all that have.
 FIRST_TURNS = 2**24
 UNLIMITED = sys.maxsize
+_BACKFILL = Cause.BACKFILL
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
 Key = tuple[str, str, Features]  # queue, handler, required features
@@ -62,6 +63,17 @@ class Place(enum.Enum):
 
 
 READY, DELAYED, BLOCKED, GRANTING, NOWHERE = Place  # globals are faster than enum attributes
+
+
+def sequence_number(origin: Origin, number: int) -> int:
+    """Orders runs that have the same due time. `number` is unique, and counts up.
+
+    The runs of a backfill or repair go by nominal time, so that one keeps its place when it is
+    retried or when a new leader takes over.
+    """
+    if origin.cause is _BACKFILL or origin.rerun:
+        return (origin.nominal_time_ms or 0) << 48 | number
+    return number
 
 
 class Ticket(msgspec.Struct, order=True, gc=False):

@@ -5,7 +5,7 @@ The rules are in core/rules/backfill.py, and leader/backfills.py creates the run
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -19,8 +19,9 @@ from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.backfill import Order
-from tocsin_node.planning import downstream
+from tocsin_node.planning import downstream, graph
 from tocsin_node.planning.backfill import candidates
+from tocsin_node.planning.needs import time_text
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
@@ -77,6 +78,7 @@ class Backfills(ServiceBase):
         job = self._replica.state.job(name)
         if job is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
+        notes = list(self._left_out(job, from_ms, to_ms, again=request.again))
         to_ms = job.mark_time_ms if to_ms is None else min(to_ms, job.mark_time_ms)
         if not request.again:
             from_ms = max(from_ms, self._replica.state.ledger[name].floor_ms + 1)
@@ -92,12 +94,41 @@ class Backfills(ServiceBase):
             counted = _proto(planned, rerun, unfinished=0)
             _convert.put_time(counted.last_time, times[-1] if times else None)
             counted.left_out.extend(filter(context.caller.sees, plan.denied[:LEFT_OUT_MAX]))
+            counted.notes.extend(notes)
             return job_pb2.BackfillJobResponse(backfill=counted)
         begin = commands.BeginBackfill(
             key, name, job.uid, from_ms, to_ms, at_once, total, again, rerun
         )
         change = await self._begin(begin, context)
-        return job_pb2.BackfillJobResponse(backfill=self._progress(change, context.caller))
+        begun = self._progress(change, context.caller)
+        begun.notes.extend(notes)
+        return job_pb2.BackfillJobResponse(backfill=begun)
+
+    def _left_out(self, job: Job, from_ms: int, to_ms: int | None, *, again: bool) -> Iterator[str]:
+        """Explains each end of a requested range that has past times, but cannot be backfilled."""
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        to_ms = now_ms if to_ms is None else min(to_ms, now_ms)
+
+        def has_times(after_ms: int, until_ms: int) -> bool:
+            after_ms, until_ms = max(after_ms, from_ms - 1), min(until_ms, to_ms)
+            return after_ms < until_ms and bool(graph.times(state, job, after_ms, until_ms, 1))
+
+        floor_ms = state.ledger[job.name].floor_ms
+        if not again and has_times(0, min(floor_ms, job.anchor_time_ms)):
+            yield (
+                f"times before the job was created, at {time_text(job.create_time_ms)}, are left "
+                "out; --again runs them"
+            )
+        if not again and has_times(job.anchor_time_ms, floor_ms):
+            yield (
+                f"times up to {time_text(floor_ms)} are left out, because their results are no "
+                "longer known; --again runs them"
+            )
+        if job.paused and has_times(job.mark_time_ms, now_ms):
+            yield (
+                f"times after {time_text(job.mark_time_ms)} are left out, because the job is "
+                f"paused; run tocsin job resume {job.name}, and then repeat the backfill"
+            )
 
     async def _plan(
         self, job: Job, times: list[int], plan: downstream.Plan, context: CallContext

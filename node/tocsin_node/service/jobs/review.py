@@ -14,14 +14,17 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.config import Config
+from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import JobSpec, Need, Overlap, ScheduleKind
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.windows import zone_of
 from tocsin_node.schedule import BadSchedule
 
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # that are examined
+_RUNS_MAX = 1_000  # waiting runs that are examined
 _NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
 _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 
@@ -58,6 +61,8 @@ class Review:
         stored = self.state.job(name)
         before = None if stored is None else stored.template
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
+        if stored is not None and not same_execution(stored.spec, spec):
+            found += self._of_waiting_runs(name, spec)
         for need in spec.needs:
             found += self._of_new_need(need, before)
             try:
@@ -71,6 +76,31 @@ class Review:
             return self.related[name]
         job = self.state.job(name) if self.sees(name) else None
         return None if job is None else job.spec
+
+    def _of_waiting_runs(self, name: str, spec: JobSpec) -> Iterator[str]:
+        """Counts the runs that an edit does not reach. Those for `move-runs` are reported apart."""
+        state = self.state
+        names = chain(state.active.get(name, ()), state.pending.get(name, ()))
+        runs = [state.runs[each] for each in islice(names, _RUNS_MAX) if each in state.waiting]
+        old = [
+            run
+            for run in runs
+            if (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
+            and not same_execution(state.spec_of(run), spec)
+        ]
+        more = " or more" if len(runs) == _RUNS_MAX else ""
+        for scheduled in (True, False):
+            if not (some := [run for run in old if (run.origin.period is not None) == scheduled]):
+                continue
+            if scheduled:
+                first_ms = min(run.origin.period.from_ms for run in some if run.origin.period)
+                fix = f"tocsin job repair {name} --from {time_text(first_ms)}"
+            else:
+                fix = "tocsin run cancel RUN && tocsin run retry RUN --current"
+            count = (
+                "1 waiting run keeps" if len(some) == 1 else f"{len(some)}{more} waiting runs keep"
+            )
+            yield f"{count} an earlier definition; to use this one, run: {fix}"
 
     def _of_merging(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
         if not _repeats(spec) or _COVERED_TIMES.search(spec.payload):

@@ -163,9 +163,8 @@ class StallScan:
         group.job_count += 1
         group.stall.run_count += stall.run_count
         if stall.blocked_by:
-            # Keep the longest fix, which also retries the runs that have timed out.
-            is_longer = not group.stall.blocked_by or len(stall.fix) > len(group.stall.fix)
-            group.stall.fix = stall.fix if stall.fix and is_longer else group.stall.fix
+            if stall.fix and not group.stall.blocked_by:
+                group.stall.fix = stall.fix
             group.stall.blocked_by = stall.blocked_by
         elif group.job_count > 1 and "{job}" in kind.fix:
             group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")

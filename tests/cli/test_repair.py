@@ -1,0 +1,151 @@
+"""`tocsin job repair`, and the messages of other commands that lead to it."""
+
+import asyncio
+import json
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+
+from tocsin import Cron, Job, RetryPolicy, Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.cli.job import repair
+from tocsin.testing import Cluster
+
+PERIOD = "--from 2027-03-01 --through 2027-03-03"
+
+
+class Site:
+    """The command line on an in-process cluster. The handler fails on the days in its payload."""
+
+    def __init__(self, cluster, client):
+        self.cluster, self.client = cluster, client
+
+    def __call__(self, line):
+        settings = Settings(open_client=lambda _: nullcontext(self.client))
+        return CliRunner().invoke(cli, line.split(), obj=settings, catch_exceptions=False)
+
+    def advance(self, to):
+        asyncio.run(self.cluster.advance(to))
+
+    def job(self, name, *broken, **options):
+        options |= {"retry_policy": RetryPolicy(max_attempts=1), "payload": Job.json(broken=broken)}
+        job = Job(name=name, handler="step", schedules=[Cron("0 1 * * *")], **options)
+        return self.client.apply_job(job).job
+
+
+@pytest.fixture
+def tocsin(monkeypatch):
+    def step(ctx, broken):
+        assert ctx.nominal_time.day not in broken
+
+    worker = Worker()
+    worker.add_handler("step", step)
+    with Cluster.embedded(now="2027-03-01T00:30:00Z") as cluster, cluster.sync_client() as client:
+        asyncio.run(cluster.serve(worker))
+        site = Site(cluster, client)
+        monkeypatch.setattr(repair, "time", SimpleNamespace(sleep=site.advance))
+        yield site
+
+
+def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
+    tocsin.job("a", 1, 2)
+    tocsin.job("b", needs=["a"])
+    tocsin.advance("2027-03-03T00:30:00Z")
+    tocsin.job("a", 2)
+    done = tocsin(f"job repair b {PERIOD} --dry-run")
+    assert done.stderr == "plan: default/a: 2 failed\nplan: default/b: 1 failed, 1 waiting\n"
+    assert (done.exit_code, done.stdout) == (0, "would run 4 times\n")
+
+    done = tocsin(f"job repair b {PERIOD}")
+    assert done.exit_code == 10
+    assert "ran 4 times; 2 of 4 times succeeded, 1 failed" in done.stdout
+    assert "2027-03-02 01:00:00Z failed  default/a/20270302T010000Z: AssertionError" in done.stdout
+
+    tocsin.job("a")
+    assert tocsin(f"job repair b {PERIOD} --no-wait").stdout == "started to run 2 times\n"
+    tocsin.advance(5)
+    done = tocsin(f"job repair b {PERIOD} -o json")
+    assert (done.exit_code, json.loads(done.stdout)["complete"]) == (0, True)
+    assert "nothing to run; 4 of 4 times succeeded" in tocsin(f"job repair b {PERIOD}").stdout
+    assert tocsin("job repair b").exit_code == 2
+
+
+def test_an_edit_counts_the_waiting_runs_that_keep_the_old_definition(tocsin):
+    tocsin.job("a", 25, 26, 27)
+    tocsin.client.pause_queue("default")
+    tocsin("job backfill a --again --from 2027-02-25 --through 2027-02-27")
+    tocsin.advance(1)
+    assert tocsin.job("a", 25, 26, 27, description="runs as before").warnings == ()
+    (warning,) = tocsin.job("a").warnings
+    assert warning.startswith("3 waiting runs keep an earlier definition")
+    assert tocsin.client.move_runs("a") == 0
+
+    assert tocsin(warning.rpartition("tocsin ")[2] + " --no-wait").exit_code == 0
+    tocsin.client.resume_queue("default")
+    tocsin.advance(5)
+    assert [run.state.name for run in tocsin.client.list_runs("default/a")] == ["SUCCEEDED"] * 3
+
+
+def test_a_retry_warns_if_it_uses_an_old_definition(tocsin):
+    tocsin.job("a", 1)
+    tocsin.advance("2h")
+    tocsin.client.pause_job("a")
+    for selection in ("a/20270301T010000Z", "--filter state=FAILED"):
+        for broken, warns in (((1,), False), ((9,), True)):
+            tocsin.job("a", *broken)
+            done = tocsin(f"run retry {selection}")
+            assert (done.exit_code, "--current" in done.stderr) == (0, warns)
+            tocsin.advance(5)
+    assert tocsin("run retry a/20270301T010000Z --current").stderr == ""
+
+
+def test_the_hint_of_a_blocked_job_runs_the_current_definition(tocsin):
+    tocsin.job("a", 1)
+    tocsin.job("b", needs=["a"])
+    tocsin.advance("2h")
+    tocsin.job("a")
+    (stall,) = tocsin.client.get_job("b").stalls
+    assert tocsin(stall.fix.removeprefix("tocsin ")).exit_code == 0
+    tocsin.advance(5)
+    assert tocsin.client.get_run("b/20270301T010000Z").state.name == "SUCCEEDED"
+
+
+@pytest.mark.parametrize("again", ["", "--again"])
+def test_a_backfill_says_that_a_pause_cut_its_range(tocsin, again):
+    tocsin.job("a")
+    tocsin.advance("2h")
+    tocsin.client.pause_job("a")
+    tocsin.advance("3d")
+    done = tocsin(f"job backfill a --from 2027-03-02 {again}")
+    assert "no occurrences" not in done.stdout
+    assert "no missed" not in done.stdout
+    advice = "because the job is paused; run tocsin job resume default/a"
+    assert advice in done.stdout
+    assert advice in tocsin(f"job backfill a {PERIOD} --dry-run {again}").stderr
+    assert (
+        "paused" not in tocsin(f"job backfill a --from 2027-02-01 --to 2027-03-02 {again}").stderr
+    )
+
+
+def test_a_job_that_was_created_paused_says_what_holds_up_its_backfill(tocsin):
+    tocsin.job("a", start_paused=True)
+    tocsin.advance("2d")
+    done = tocsin("job backfill a --from 2027-02-27 --again")
+    assert (done.exit_code, "because the job is paused" in done.stderr) == (0, True)
+    tocsin("job resume a")
+    tocsin.advance(5)
+    assert [run.state.name for run in tocsin.client.list_runs("default/a")] == ["SUCCEEDED"] * 3
+
+
+def test_a_backfill_says_that_times_predate_the_job(tocsin):
+    tocsin.job("a")
+    done = tocsin("job backfill a --from 2027-02-01 --through 2027-02-07")
+    assert done.exit_code == 0
+    assert "before the job was created" in done.stdout
+    assert "--again" in done.stdout
+    tocsin.advance("2d")
+    assert "before the job was created" in tocsin("job backfill a --from 2027-02-01").stderr
+    assert "created" not in tocsin("job backfill a --from 2027-03-01").output
