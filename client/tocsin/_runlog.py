@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tocsin.v1 import run_pb2
 
 if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool
+    from tocsin._transport.channel import Router
 
 HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head and its tail
 TAIL_BYTES = 32 * 1024 * 1024
@@ -46,7 +46,7 @@ def excerpt(run: run_pb2.Run, attempt: run_pb2.Attempt) -> tuple[bytes, bool]:
     return data, run.handler == "shell" and not is_cut and "\ufffd".encode() not in data
 
 
-def web_access(pool: Pool) -> dict[str, str]:
+def web_access(pool: Router) -> dict[str, str]:
     """The `token` and `ca` arguments of a web call."""
     own = pool.credentials.current() if pool.credentials else None
     return {"token": own.token if own else "", "ca": own.ca if own else ""}

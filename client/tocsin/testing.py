@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
 from tocsin import _values, schedule
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Router
 from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
@@ -458,8 +458,8 @@ class Cluster:
         name = run if isinstance(run, str) else run.name
         await self._call(lambda embedded: embedded.expire_lease(name))
 
-    def _pool(self) -> Pool:
-        return Pool(
+    def _pool(self) -> Router:
+        return Router(
             self._embedded.addresses,
             uniform=lambda least, most: least,
             dial=self._embedded.wire.dial,

@@ -19,7 +19,7 @@ async def outside(tmp_path, monkeypatch):
     config, closed, dial = (
         api.config(tmp_path, 3, secured=True),
         api.free_address(),
-        _pool.Pool._open,
+        _pool.Caller.open,
     )
     own = config.api_addresses()
 
@@ -35,7 +35,7 @@ async def outside(tmp_path, monkeypatch):
         await api.until(lambda: all(peer.reachable for peer in peers()))
         monkeypatch.setattr("tocsin.cli._health.NODE_TIMEOUT_S", 10)
         monkeypatch.setattr(
-            _pool.Pool, "_open", lambda pool, to: dial(pool, closed if to in own.values() else to)
+            _pool.Caller, "open", lambda who, to: dial(who, closed if to in own.values() else to)
         )
         yield run
 

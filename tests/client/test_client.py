@@ -486,16 +486,16 @@ async def test_a_repeated_change_says_when_it_was_first_sent(monkeypatch: Any) -
     now = [1_700_000_000_000_000_000]
     monkeypatch.setattr(_pool.time, "time_ns", lambda: now[0])
     monkeypatch.setattr(_pool, "SENT_MAX", 2)
-    pool = channel.Pool({"n1": "127.0.0.1:1"})
+    caller = channel.Caller({})
     change = job_pb2.TriggerJobRequest(name="a", request_id="one")
-    first = pool._first_sent(change)
+    first = caller.first_sent(change)
     assert first == (("tocsin-request-time", "1700000000000"),)
     now[0] += 60_000_000_000
-    assert pool._first_sent(change) == first
-    assert pool._first_sent(job_pb2.GetJobRequest(name="a")) == ()
+    assert caller.first_sent(change) == first
+    assert caller.first_sent(job_pb2.GetJobRequest(name="a")) == ()
     for number in range(3):
-        pool._first_sent(job_pb2.TriggerJobRequest(request_id=f"{number}"))
-    assert len(pool._sent) == 2
+        caller.first_sent(job_pb2.TriggerJobRequest(request_id=f"{number}"))
+    assert len(caller._sent) == 2
 
 
 async def test_many_jobs_travel_in_batches_and_answer_in_order(

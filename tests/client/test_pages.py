@@ -28,6 +28,6 @@ def test_a_list_reads_every_page_even_after_an_empty_one(method, response, field
         names, token = pages.pop(request.page_token)
         return response(next_page_token=token, **{field: [{key: name} for name in names]})
 
-    monkeypatch.setattr("tocsin._transport.channel.Pool.call", call)
+    monkeypatch.setattr("tocsin._transport.channel.Router.call", call)
     with Client("127.0.0.1:1", credentials="") as client:
         assert [getattr(each, key) for each in getattr(client, method)()] == ["a", "b", "c"]

@@ -265,7 +265,7 @@ async def test_time_that_runs_out_on_the_stream_is_told_with_what_it_met(
             await asyncio.create_task(client.trigger("report", request_id="second"))
         script.release.set()
         await first
-        line = client._triggers._batchers[client._pool]
+        line = client._triggers._batchers[client._pool.endpoints]
         await kit.until(lambda: line.over)  # it is not tried for ever when nobody waits
     assert script.calls == ["first"]
     assert len(opened) > 1

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import grpc
 
-from tocsin._transport.channel import Nodes, Pool
+from tocsin._transport.channel import Nodes, Router
 from tocsin._transport.credentials import Credentials
 from tocsin_node.embedded import wire
 
@@ -128,7 +128,7 @@ class Endpoint:
         if token := token or self.token:
             credentials = Credentials(self.sim.config.cluster_id, nodes, "", token)
             nodes = Nodes(nodes, credentials=SimpleNamespace(current=lambda: credentials))
-        return Pool(nodes, dial=self.dial)
+        return Router(nodes, dial=self.dial)
 
     def dial(self, address):
         return _Channel(self, address)

@@ -43,7 +43,7 @@ def calls_to(server, *, frozen=False):
 
 async def learn(client):
     await client.get_job("red/a")
-    await until(lambda: 1 in client._pool._directory.addresses)
+    await until(lambda: 1 in client._pool.directory.addresses)
 
 
 async def test_a_cluster_without_shards_costs_no_extra_call(tmp_path):

@@ -72,12 +72,12 @@ async def test_a_client_returns_to_its_endpoints_and_asks_only_them_for_a_status
     async with sharded(tmp_path) as cluster, cluster.client(timeout=PATIENCE_S) as client:
         await client.list_shards()
         pool = client._pool
-        await pool.directory()
+        await pool.look_up()
         await cluster.stop_shard(0)
-        await pool.directory()
-        assert pool.for_request(job_pb2.ListJobsRequest()) is not pool
-        assert pool.for_request(cluster_pb2.GetStatusRequest()) is pool
+        await pool.look_up()
+        assert pool.for_request(job_pb2.ListJobsRequest()) is not pool.endpoints
+        assert pool.for_request(cluster_pb2.GetStatusRequest()) is pool.endpoints
         await cluster.start_shard(0)
         async with asyncio.timeout(PATIENCE_S):
-            while pool.for_request(job_pb2.ListJobsRequest()) is not pool:
+            while pool.for_request(job_pb2.ListJobsRequest()) is not pool.endpoints:
                 await client.list_shards()

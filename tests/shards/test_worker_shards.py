@@ -218,7 +218,7 @@ async def test_the_other_shards_keep_their_turns_while_one_is_frozen(tmp_path):
             for namespace in "a", "b":
                 job = Job(name=f"{namespace}/tick", handler="work", schedules=[Every("1s")])
                 await client.create_job(job)
-            owners = (await client._pool.directory(["a", "b"])).owners
+            owners = (await client._pool.look_up(["a", "b"])).owners
         namespaces = {shard: namespace for namespace, shard in owners.items()}
         assert namespaces.keys() == {0, 1}
         async with Counting(cluster.scratch.config, slots=1) as counting:

@@ -128,7 +128,7 @@ async def test_at_most_16_calls_are_in_flight_each_with_its_own_token(monkeypatc
         active.pop()
         return dict(pool._metadata())["authorization"]
 
-    monkeypatch.setattr(Pool, "_try", call)
+    monkeypatch.setattr(Pool, "attempt", call)
     backend = Backend(Settings(endpoints={"n1": free_address()}, listen=""))
     calls = (backend.call(str(number), access_pb2.WhoAmIRequest()) for number in range(50))
     assert await asyncio.gather(*calls) == [f"Bearer {number}" for number in range(50)]
@@ -141,7 +141,7 @@ async def test_throttled_tokens_do_not_delay_a_valid_one(monkeypatch):
             return "answer"
         return Failure("n1", "", "RESOURCE_EXHAUSTED", "OVERLOADED", retry_after=1)
 
-    monkeypatch.setattr(Pool, "_try", call)
+    monkeypatch.setattr(Pool, "attempt", call)
     backend = Backend(Settings(endpoints={"n1": free_address()}, listen=""))
     request = access_pb2.WhoAmIRequest()
     throttled = [asyncio.create_task(backend.call("wrong", request)) for _ in range(20)]

@@ -10,7 +10,7 @@ import contextlib
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any
 
@@ -39,10 +39,11 @@ LookUp = Callable[[Sequence[str]], Awaitable[shard_pb2.GetDirectoryResponse]]
 
 
 class Directory:
-    """Belongs to the pool that has the configured endpoints."""
+    """Belongs to a router. `addresses` starts with those that are known without a lookup."""
 
-    def __init__(self) -> None:
-        self.addresses: dict[int, dict[str, str]] = {}  # by shard, then by member
+    def __init__(self, look_up: LookUp, addresses: Mapping[int, Mapping[str, str]]) -> None:
+        self.addresses = addresses  # by shard, then by member
+        self._look_up = look_up
         self._owners: OrderedDict[str, int | None] = OrderedDict()
         self._wanted: set[str] = set()
         self._task: asyncio.Task[None] | None = None
@@ -66,33 +67,33 @@ class Directory:
         for namespace, shard in found.owners.items():
             self.note_owner(namespace, shard)
 
-    def refresh(self, look_up: LookUp, namespace: str = "") -> None:
+    def refresh(self, namespace: str = "") -> None:
         """Looks up the shards, and a namespace, in the background."""
         if time.monotonic() - self._refreshed >= REFRESH_EVERY:
-            self._start(look_up, namespace)
+            self._start(namespace)
 
-    async def learn(self, look_up: LookUp, namespace: str, within: float) -> None:
+    async def learn(self, namespace: str, within: float) -> None:
         """Waits for a lookup, which callers share. If it fails, the owner stays unknown."""
-        await asyncio.wait([self._start(look_up, namespace)], timeout=within)
+        await asyncio.wait([self._start(namespace)], timeout=within)
 
     async def close(self) -> None:
         task, self._task = self._task, None
         if task is not None and task.get_loop() is asyncio.get_running_loop() and task.cancel():
             await asyncio.wait([task])
 
-    def _start(self, look_up: LookUp, namespace: str) -> asyncio.Task[None]:
+    def _start(self, namespace: str) -> asyncio.Task[None]:
         self._wanted.add(namespace)
         loop = asyncio.get_running_loop()
         if self._task is None or self._task.done() or self._task.get_loop() is not loop:
-            self._task = loop.create_task(self._look_up_all(look_up))
+            self._task = loop.create_task(self._look_up_all())
         return self._task
 
-    async def _look_up_all(self, look_up: LookUp) -> None:
+    async def _look_up_all(self) -> None:
         while self._wanted:
             self._refreshed = time.monotonic()
             asked = list(self._wanted)[:LOOKUP_MAX]
             with contextlib.suppress(ApiError):
-                await look_up([each for each in asked if each])
+                await self._look_up([each for each in asked if each])
             self._wanted.difference_update(asked)
             for namespace in asked:
                 if namespace not in self._owners:

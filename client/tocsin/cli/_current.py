@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 from tocsin._transport.addresses import split_address
-from tocsin._transport.channel import Nodes, Pool, quiet_poller
+from tocsin._transport.channel import Nodes, Router, quiet_poller
 from tocsin._transport.credentials import Credentials
 from tocsin.v1 import cluster_pb2
 
@@ -79,11 +79,11 @@ def ask(nodes: Nodes, timeout_s: float) -> Current:
 
 async def _ask(nodes: Nodes, timeout_s: float) -> Current:
     quiet_poller(asyncio.get_running_loop())
-    pool = Pool(nodes)
+    pool = Router(nodes)
     try:
         request = cluster_pb2.ListEndpointsRequest(full=True)
         found = await pool.call(lambda s: s.cluster.ListEndpoints, request, within=timeout_s)
-        shards = (await pool.directory()).shards[:SHARDS_KEPT] if pool.is_sharded else []
+        shards = (await pool.look_up()).shards[:SHARDS_KEPT] if pool.is_sharded else []
     finally:
         await pool.close()
     endpoints, web = dict(sorted(found.api_addresses.items())), sorted(found.web_urls.values())

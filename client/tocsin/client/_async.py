@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tocsin._transport.channel import Pool, resolve
+from tocsin._transport.channel import Router, resolve
 from tocsin.client._access import AccessCalls
 from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
@@ -66,13 +66,13 @@ class AsyncClient(
 
     def __init__(
         self,
-        endpoints: Endpoints | Pool = None,
+        endpoints: Endpoints | Router = None,
         *,
         timeout: float = TIMEOUT,
         credentials: str | Path | None = None,
     ) -> None:
         self._pool = (
-            endpoints if isinstance(endpoints, Pool) else Pool(resolve(endpoints, credentials))
+            endpoints if isinstance(endpoints, Router) else Router(resolve(endpoints, credentials))
         )
         self.timeout = timeout
         self._triggers = Triggers(self._pool)

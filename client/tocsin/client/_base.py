@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from google.protobuf.message import Message
 
 from tocsin._newer_fields import newest_field
-from tocsin._transport.channel import Pool, Stubs
+from tocsin._transport.channel import Router, Stubs
 from tocsin._transport.directory import pinned
 from tocsin.errors import ApiError, FailedPrecondition
 from tocsin.v1 import cluster_pb2
@@ -27,7 +27,7 @@ SHARDS_SCHEMA = 6  # every sharded cluster has at least this one
 class ServiceCalls:
     """Declares the attributes that `AsyncClient` sets and every service uses."""
 
-    _pool: Pool
+    _pool: Router
     timeout: float
     _schema = 0  # the highest schema that every node is known to support
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
@@ -109,10 +110,10 @@ class ClusterCalls(ServiceCalls):
             FailedPrecondition: The node lags (TARGET_NOT_CAUGHT_UP), is unreachable or is unfit.
         """
         request = cluster_pb2.TransferLeadershipRequest(target_id=target_id)
-        pool = self._pool if shard is None else self._pool.for_shard(shard)
-        response = await pool.call(
-            lambda s: s.cluster.TransferLeadership, request, within=self.timeout
-        )
+        with contextlib.nullcontext() if shard is None else self._pinned(shard):
+            response = await self._pool.call(
+                lambda s: s.cluster.TransferLeadership, request, within=self.timeout
+            )
         return response.leader_id
 
     async def backup(
@@ -135,7 +136,7 @@ class ClusterCalls(ServiceCalls):
             OSError: The file could not be written.
             ValueError: `node_id` is not in `nodes`.
         """
-        node = node_id or await self._pool.choose()
+        node = node_id or await self._pool.endpoints.choose()
         self._require_known(node)
         request = cluster_pb2.StreamSnapshotRequest()
         parts = self._pool.download(lambda s: s.cluster.StreamSnapshot, request, node=node)

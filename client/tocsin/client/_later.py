@@ -15,13 +15,13 @@ from tocsin.schedule import duration
 from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool
+    from tocsin._transport.channel import Router
 
 _MILLISECOND = timedelta(milliseconds=1)
 
 
 async def trigger_later(
-    pool: Pool, trigger: job_pb2.TriggerJobRequest, at: object, delay: object, *, within: float
+    pool: Router, trigger: job_pb2.TriggerJobRequest, at: object, delay: object, *, within: float
 ) -> run_pb2.Run:
     """See `AsyncClient.trigger`."""
     request = later_request(trigger, at, delay)
@@ -31,7 +31,7 @@ async def trigger_later(
 
 
 async def reschedule(
-    pool: Pool, request: run_pb2.RescheduleRunRequest, at: object, delay: object, *, within: float
+    pool: Router, request: run_pb2.RescheduleRunRequest, at: object, delay: object, *, within: float
 ) -> run_pb2.Run:
     """See `AsyncClient.reschedule_run`."""
     if at is None and delay is None:

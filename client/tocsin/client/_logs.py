@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from tocsin import _runlog
 from tocsin._log_chunk import LogChunk
 from tocsin._transport.addresses import join_address, split_address
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Router
 from tocsin.client._base import ServiceCalls
 from tocsin.errors import ApiError, NotFound, Unavailable
 from tocsin.v1 import log_pb2, run_pb2
@@ -136,7 +136,7 @@ class LogCalls(ServiceCalls):
                     await asyncio.sleep(pause_s)
 
 
-async def log_urls(pool: Pool, within: float, run: str = "", token: int = 0) -> list[str]:
+async def log_urls(pool: Router, within: float, run: str = "", token: int = 0) -> list[str]:
     """The web addresses to use for logs; none if the cluster stores no logs."""
     request = log_pb2.LocateLogRequest(run=run, fencing_token=token, stale_ok=not run)
     try:

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import GenericAlias, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args, overload
 
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Router
 from tocsin.client._async import TIMEOUT, AsyncClient, Endpoints
 from tocsin.client._portal import Portal
 from tocsin.client._triggered import (
@@ -124,7 +124,7 @@ class Client:
 
     def __init__(
         self,
-        endpoints: Endpoints | Pool = None,
+        endpoints: Endpoints | Router = None,
         *,
         timeout: float = TIMEOUT,
         credentials: str | Path | None = None,
@@ -148,7 +148,7 @@ class Client:
 
     def _shard_addresses(self) -> list[str]:
         """The known API addresses of the shards other than home."""
-        shards = self._async._pool.known_shards()
+        shards = self._async._pool.directory.addresses
         return [address for shard in shards if shard for address in shards[shard].values()]
 
     def __enter__(self) -> Self:

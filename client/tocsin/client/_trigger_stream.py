@@ -1,7 +1,7 @@
 """Sends concurrent triggers in batches, over one stream to the leader of their shard.
 
 A separate RPC costs both sides more than creating the run does. The stream opens on demand and
-closes when idle. A trigger whose outcome on the stream is uncertain is retried with `Pool.call`
+closes when idle. A trigger whose outcome on the stream is uncertain is retried with `Router.call`
 under the same request ID, which handles every kind of failure.
 """
 
@@ -19,7 +19,7 @@ from tocsin._transport.retry import Failure, Retry
 from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool, TriggerStream
+    from tocsin._transport.channel import Pool, Router, TriggerStream
 
 MESSAGE_TRIGGERS = 250  # maximum triggers in one message
 # Above this, a message takes half of the queue, so that the next one can follow at once.
@@ -36,25 +36,26 @@ _Pending = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
 class Triggers:
     """Sends a lone trigger as a single call, and concurrent ones on the stream."""
 
-    def __init__(self, pool: Pool) -> None:
-        self._pool = pool
+    def __init__(self, router: Router) -> None:
+        self._router = router
         self._in_flight = 0
         self._batchers: dict[Pool, _Batcher] = {}
         self._is_supported = True  # False once a node turns out not to support the stream
 
     async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
-        """Triggers a job and returns its run. Raises the errors of `Pool.call`."""
+        """Triggers a job and returns its run. Raises the errors of `Router.call`."""
         since = time.monotonic()
         outcome: Outcome = None
         self._in_flight += 1
         try:
             if self._in_flight > 1 and self._may_stream(request):
-                pool = await self._pool.locate(request, within)
+                await self._router.locate(request, within)
+                pool = self._router.for_request(request)
                 batcher = self._batcher_for(pool, asyncio.get_running_loop())
                 outcome = await batcher.ask(request, within - (time.monotonic() - since))
             if isinstance(outcome, run_pb2.Run):
                 return outcome
-            response = await self._pool.call(
+            response = await self._router.call(
                 lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=outcome
             )
             return response.run
@@ -74,7 +75,7 @@ class Triggers:
             self._is_supported
             and len(request.payload_override) <= LARGE_BYTES
             and not (request.params or request.args or request.env or request.only)
-            and self._pool.begins(request.request_id)
+            and self._router.caller.begins(request.request_id)
         )
 
     def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:

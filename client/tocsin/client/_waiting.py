@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Protocol
 
 from tocsin._display import render
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Router
 from tocsin.errors import (
     DeadlineExceeded,
     NotFound,
@@ -39,7 +39,7 @@ _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
 class Source(Protocol):
     """The client methods that waiting needs. All are reads."""
 
-    _pool: Pool
+    _pool: Router
 
     async def get_run(self, name: str, *, stale_ok: bool = False) -> Run: ...
 
@@ -126,7 +126,7 @@ class _JobWait:
                 async with contextlib.aclosing(
                     self._source._watch(self._job, wanted, revision)
                 ) as frames:
-                    async with self._source._pool.openings():
+                    async with self._source._pool.endpoints.openings():
                         self._receive(await anext(frames))
                     while self._waited:
                         self._receive(await anext(frames))

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, web_access
-from tocsin._transport.channel import Pool, quiet_poller
+from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import ApiError, NotAllowed, Unavailable
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._output import RESULT_BYTES_MAX
@@ -62,7 +62,7 @@ class Uploader:
     """The logs of one worker. Its thread starts with the first output."""
 
     def __init__(
-        self, pool: Callable[[], Pool], find_urls: Callable[[Pool, float], Awaitable[list[str]]]
+        self, pool: Callable[[], Router], find_urls: Callable[[Router, float], Awaitable[list[str]]]
     ) -> None:
         self._find_urls = find_urls
         self._new_pool = pool
@@ -125,7 +125,7 @@ class Uploader:
     async def _serve(self) -> None:
         quiet_poller(asyncio.get_running_loop())
         pool = self._new_pool()
-        pool.logs_leader = False
+        pool.endpoints.logs_leader = False
         try:
             while not self._closed and (self._logs or not self._closing):
                 if self._overflowed:
@@ -162,7 +162,7 @@ class Uploader:
             return False
         return True
 
-    async def _upload_all(self, pool: Pool, due: list[_Log]) -> None:
+    async def _upload_all(self, pool: Router, due: list[_Log]) -> None:
         """Sends one chunk of each log, so that a large log does not hold up the others."""
         if time.monotonic() >= self._discover_at:
             try:
@@ -184,7 +184,7 @@ class Uploader:
             if error is not None:
                 raise error
 
-    async def _upload(self, pool: Pool, entry: _Log) -> None:
+    async def _upload(self, pool: Router, entry: _Log) -> None:
         spool, (run, token) = entry.spool, entry.lease.key
         end = spool.size
         if self._urls and not entry.rejected:

@@ -14,7 +14,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Router
 from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned
@@ -45,7 +45,7 @@ class ShardSessions:
 
     def __init__(
         self,
-        new_pool: Callable[[], Pool],
+        new_pool: Callable[[], Router],
         identity: Identity,
         start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
         *,
@@ -55,7 +55,8 @@ class ShardSessions:
         self.sharing: Sharing | None = None
         self.start_window = StartWindow(identity.slots)
         self._new_pool = new_pool
-        self._pool = pool = new_pool()
+        self._pool = new_pool()
+        pool = self._pool.endpoints
         self.home = Session(self, HOME, pool, identity, start, clock=clock, lifetime=lifetime)
         self._identity = identity
         self._start = start
@@ -293,7 +294,7 @@ class ShardSessions:
             # Use a new pool. A reply on the home session's connection would make that connection
             # look healthy, and the failing session would never replace it.
             pool = self._new_pool()
-            pool.logs_leader = False
+            pool.endpoints.logs_leader = False
             try:
                 shards = await _active_shards(pool)
             finally:
@@ -302,9 +303,9 @@ class ShardSessions:
                 self._learn(shards)
 
 
-async def _active_shards(pool: Pool) -> list[int]:
+async def _active_shards(pool: Router) -> list[int]:
     """The IDs of the active shards. Empty if no node answers."""
     try:
-        return [shard.id for shard in (await pool.directory()).shards]
+        return [shard.id for shard in (await pool.look_up()).shards]
     except ApiError:
         return []

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
 
 from tocsin._platform.clock import boottime
-from tocsin._transport.channel import Pool, quiet_poller, resolve
+from tocsin._transport.channel import Router, quiet_poller, resolve
 from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
@@ -368,8 +368,8 @@ class Worker(Application):
             RuntimeError: The worker has no handlers, or is already running.
         """
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
-        logs, flush_s = Uploader(lambda: Pool(nodes()), log_urls), FLUSH_S
-        session = self._open(lambda: Pool(nodes()), logs=logs)
+        logs, flush_s = Uploader(lambda: Router(nodes()), log_urls), FLUSH_S
+        session = self._open(lambda: Router(nodes()), logs=logs)
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         thread = threading.Thread(
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True
@@ -404,7 +404,7 @@ class Worker(Application):
 
     def _open(
         self,
-        pool: Callable[[], Pool],
+        pool: Callable[[], Router],
         *,
         environment: Environment | None = None,
         logs: Uploader | None = None,

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tocsin._transport.channel import Pool, _pool, open_channel, resolve
+from tocsin._transport.channel import Router, _pool, open_channel, resolve
 
 
 @dataclass(frozen=True)
@@ -29,12 +29,12 @@ class Balancer:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    def pool(self, credentials: Path | None) -> Pool:
+    def pool(self, credentials: Path | None) -> Router:
         """For a client of a secured cluster."""
         nodes = resolve(self.address, credentials)
         assert nodes.credentials is not None, "the cluster is secured"
         own = nodes.credentials.current()
-        return Pool(nodes, dial=lambda to: self._open(to, own.ca.encode(), own.server_name))
+        return Router(nodes, dial=lambda to: self._open(to, own.ca.encode(), own.server_name))
 
     def confine_process(self) -> str:
         """For a worker, which makes its own pools. Returns the address to give it."""

@@ -1,13 +1,17 @@
-"""gRPC connections to a cluster: `resolve` finds the nodes, and a `Pool` calls them."""
+"""gRPC connections to a cluster: `resolve` finds the nodes, and a `Router` calls them."""
 
 from tocsin._transport.channel._endpoints import Nodes, resolve
 from tocsin._transport.channel._grpc import Stubs, open_channel, quiet_poller
-from tocsin._transport.channel._pool import Pool
+from tocsin._transport.channel._pool import Caller, Pool
+from tocsin._transport.channel._router import BaseRouter, Router
 from tocsin._transport.channel._stream import SessionStream, StreamBroken, TriggerStream
 
 __all__ = [
+    "BaseRouter",
+    "Caller",
     "Nodes",
     "Pool",
+    "Router",
     "SessionStream",
     "StreamBroken",
     "Stubs",

@@ -1,4 +1,4 @@
-"""Nodes, the leader hint, reconnecting and deadlines.
+"""Calls one Raft group: its nodes, the leader hint, reconnecting and deadlines.
 
 The pool opens one channel per node on first use, and remembers the leader. `_retry` decides which
 calls are retried. Channels belong to one event loop of one process, so another loop gets new ones.
@@ -8,10 +8,6 @@ its calls raise an error.
 The leader's address may be unreachable from here, for example behind a load balancer. A hint is
 therefore followed only once its channel is connected. Until then the node that gave the hint
 forwards calls and relays streams.
-
-On a sharded cluster, the pool with the configured endpoints passes a call for one namespace to a
-pool for the owning shard. That pool uses the shard's own ports while they can be reached, and
-otherwise the configured endpoints.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ import os
 import random
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -34,21 +30,10 @@ from google.rpc import status_pb2
 from tocsin._transport import call_queue, discovery, partial
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
-from tocsin._transport.channel._grpc import (
-    Stubs,
-    open_channel,
-)
-from tocsin._transport.channel._status import refuse_too_large, with_details, with_error_details
-from tocsin._transport.channel._stream import SessionStream, TriggerStream
-from tocsin._transport.directory import (
-    OWNER,
-    PINNED,
-    SHARD,
-    SHARD_AWARE,
-    Directory,
-    depends_on_port,
-    namespace_of,
-)
+from tocsin._transport.channel._grpc import Stubs, open_channel
+from tocsin._transport.channel._status import with_details, with_error_details
+from tocsin._transport.channel._stream import SessionStream, StreamBroken, TriggerStream
+from tocsin._transport.directory import OWNER, SHARD, SHARD_AWARE
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
@@ -61,10 +46,7 @@ from tocsin._transport.search import (
     headers,
 )
 from tocsin.errors import ApiError
-from tocsin.v1 import (
-    cluster_pb2,
-    shard_pb2,
-)
+from tocsin.v1 import cluster_pb2
 
 if TYPE_CHECKING:
     from grpc.aio import UnaryStreamMultiCallable, UnaryUnaryMultiCallable
@@ -72,12 +54,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("tocsin")
 
 
-DOWNLOAD_SILENCE_MAX = 600.0  # seconds; a node writes all of a backup before it sends any
 STREAM_SILENCE_MAX = 12.0  # seconds; a watch sends something at least every 5
 WATCH_HEARTBEAT = 2.0  # seconds between the messages of an idle watch
 HINT_CONNECT_WITHIN = 0.25  # seconds to wait for a connection to a newly named leader
-LOOKUP_HEAD_START = 0.2  # seconds for a shard to answer a lookup before the next is asked too
-LOOKUP_WITHIN = 2.0  # seconds
 
 OPENINGS_MAX = 16
 SENT_MAX = 10_000  # request IDs whose first send time is remembered
@@ -90,21 +69,23 @@ _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
 
 
-class _Rerouted(Exception):
-    """The next try of a call belongs in another pool."""
+Unary = Callable[[Stubs], "UnaryUnaryMultiCallable[_Req, _Resp]"]
+Streaming = Callable[[Stubs], "UnaryStreamMultiCallable[_Req, _Resp]"]
 
 
-class Pool:
-    """The channels to the nodes of one cluster, with retries and failover.
+class Caller:
+    """The credentials and call limits that the pools of one client share.
+
+    A process that calls on behalf of others gives its pools a subclass.
 
     Args:
-        nodes: API address by node id.
+        nodes: if `Nodes`, the source of the cluster ID and the credential file.
         uniform: the source of jitter, with the signature of `random.uniform`.
         dial: opens a channel to an address. None uses the network.
-        queued: whether to bound the calls in flight. False for a caller that does so itself.
     """
 
-    calls_owners = True  # if False, nodes forward calls to the shards that own their namespaces
+    is_queued = True  # False if `attempt` bounds the calls in flight
+    logs_leader = True  # whether leader changes are logged at INFO
 
     def __init__(
         self,
@@ -112,26 +93,94 @@ class Pool:
         *,
         uniform: Callable[[float, float], float] = random.uniform,
         dial: Callable[[str], grpc.aio.Channel] | None = None,
-        queued: bool = True,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
-        self._wall_ms = wall_ms
-        self.nodes = dict(nodes)
-        self._queued = queued
-        self._openings = asyncio.Semaphore(OPENINGS_MAX)
-        self._queue: call_queue.CallQueue | None = None
-        self._cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
+        self.cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
         self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
-        self._in_use = self.credentials.current() if self.credentials else None
-        self._uses_file_endpoints = self._in_use is not None and self._in_use.endpoints == nodes
-        self.leader: str | None = None
-        self.logs_leader = True  # whether leader changes are logged at INFO
-        self._logged_leader: str | None = None
-        self._uniform = uniform
-        self._dial_address = dial
+        self.uniform = uniform
+        self.dial = dial
+        self._wall_ms = wall_ms
         # First send time by request ID, in UTC ms. OrderedDict evicts its oldest faster than dict.
         self._sent: OrderedDict[str, int] = OrderedDict()
-        self._turn = int(uniform(0, len(self.nodes) - 1e-9))
+
+    def token(self) -> str:
+        return self.credentials.current().token if self.credentials else ""
+
+    def trust(self) -> tuple[Any, ...]:
+        """The TLS arguments of `open_channel`. Channels are replaced when they change."""
+        own = self.credentials.current() if self.credentials else None
+        return (own.ca.encode(), own.server_name) if own else ()
+
+    def open(self, address: str) -> grpc.aio.Channel:
+        return self.dial(address) if self.dial else open_channel(address, *self.trust())
+
+    def attempt(
+        self, pool: Pool, method: Any, request: Any, node: str, within: float, *, pinned: bool
+    ) -> Awaitable[Any]:
+        """Makes each try of a call, so that a subclass can first wait for a slot."""
+        return pool.attempt(method, request, node, within, pinned=pinned)
+
+    def first_sent(self, request: object) -> Metadata:
+        """The header with a write's first send time, which keeps late retries from applying twice.
+
+        The cluster forgets request IDs after a day, and uses this time to reject older retries. The
+        times are kept only in this process, for the last `SENT_MAX` writes.
+        """
+        request_id = _request_id(request)
+        if request_id is None:
+            return ()
+        self.begins(request_id)
+        return ((_REQUEST_TIME, str(self._sent[request_id])),)
+
+    def begins(self, request_id: str) -> bool:
+        """Records the first send time of a write. Returns False if it was sent before."""
+        if request_id in self._sent:
+            return False
+        self._sent[request_id] = self._wall_ms()
+        if len(self._sent) > SENT_MAX:
+            self._sent.popitem(last=False)
+        return True
+
+
+class Pool:
+    """The channels to the nodes of one Raft group, with retries and failover.
+
+    Args:
+        nodes: API address by node id.
+        shard: the group, if some of the nodes may belong to another shard and forward to it.
+        pins: whether only that shard may answer.
+        prefer: given the node to avoid, returns one to ask instead of the leader, or None.
+        on_shard: receives the port's shard, the owner if a response names it, and the request.
+        on_lost: is called before choosing a node while the shard's own ports are unknown.
+    """
+
+    def __init__(
+        self,
+        nodes: Mapping[str, str],
+        caller: Caller | None = None,
+        *,
+        shard: int | None = None,
+        pins: bool = False,
+        prefer: Callable[[Pool, str | None], str | None] = lambda *_: None,
+        on_shard: Callable[[int, int | None, Any], None] = lambda *_: None,
+        on_lost: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.nodes = dict(nodes)
+        self.leader: str | None = None
+        self.port_shard: int | None = None  # of the node that answered last, if sharded
+        self.pins = pins
+        self.discovered = time.monotonic()  # for a caller that schedules `discover` itself
+        self._caller = caller = caller or Caller(nodes)
+        self._shard, self._prefer, self._on_shard, self._on_lost = shard, prefer, on_shard, on_lost
+        self.logs_leader = caller.logs_leader and shard is None
+        self._trust = caller.trust()
+        own = caller.credentials.current() if caller.credentials else None
+        # The content of the credential file, if the nodes are its endpoints.
+        self.file = own if own and shard is None and own.endpoints == nodes else None
+        self._openings = asyncio.Semaphore(OPENINGS_MAX)
+        self._queue: call_queue.CallQueue | None = None
+        self._logged_leader: str | None = None
+        self._turn = int(caller.uniform(0, len(self.nodes) - 1e-9))
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
         self._links: dict[str, Link] = {}
         self._retired: list[Link] = []  # replaced, and closed once their calls have ended
@@ -141,145 +190,18 @@ class Pool:
         self._silent: set[str] = set()
         self._removed: set[str] = set()  # former members, which are tried last
         self._discovery: discovery.Discovery | None = None
-        self._port_shard: int | None = None  # of the endpoint that answered last, if sharded
-        self._detour: int | None = None  # the shard that answered a lookup before the endpoints did
-        self._directory = Directory()
-        self._shard_pools: dict[tuple[int, bool], Pool] = {}  # by shard, and whether it pins
-        # Set in a pool for one shard.
-        self._root: Pool | None = None
-        self._shard: int | None = None
-        self._pins = False
-        self._members: Mapping[str, str] | None = None  # as last taken from the directory
-        shards = self._in_use.shards if self._in_use and self._uses_file_endpoints else {}
-        self._is_seeded = bool(shards)
-        if shards:
-            self._port_shard = 0
-            self._directory.addresses = {shard: dict(each) for shard, each in shards.items()}
+        self._own_ports: Mapping[str, str] | None = None  # as last given to `follow`
 
     @property
-    def is_sharded(self) -> bool:
-        """Whether a response or the credential file has shown that the cluster has shards."""
-        return (self._root or self)._port_shard is not None
+    def is_unused(self) -> bool:
+        return not self._links
 
-    def known_shards(self) -> Mapping[int, Mapping[str, str]]:
-        """API addresses by shard and member, from the last lookup or the credential file."""
-        return (self._root or self)._directory.addresses
-
-    def for_shard(self, shard: int) -> Pool:
-        """The pool whose calls and streams are pinned to a shard. It closes with this one."""
-        return (self._root or self)._shard_pool(shard, pins=True)
-
-    def for_request(self, request: Any) -> Pool:
-        """The pool that is best placed to send a request, as far as is known."""
-        root = self._root or self
-        if self._pins:
-            return root.for_shard(cast("int", self._shard))
-        if (shard := PINNED.get()) is not None:
-            return root.for_shard(shard)
-        if root._port_shard is None:
-            return root
-        shard = root._directory.owner(namespace_of(request))
-        if shard is None and root.calls_owners and not depends_on_port(request):
-            shard = root._detour
-        return root if shard is None else root._shard_pool(shard, pins=False)
-
-    async def locate(self, request: Any, within: float) -> Pool:
-        """As `for_request`, after looking up a namespace that is used for the first time."""
-        if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
-            if self._detour is not None:  # to notice when the endpoints answer again
-                self._directory.refresh(self.directory)
-            namespace = namespace_of(request)
-            is_untried = self._is_seeded and not self._links  # the endpoints may all be down
-            if (namespace or is_untried) and not self._directory.knows(namespace):
-                await self._directory.learn(self.directory, namespace, min(within / 4, 1.0))
-        return self.for_request(request)
-
-    async def directory(self, namespaces: Sequence[str] = ()) -> shard_pb2.GetDirectoryResponse:
-        """Asks for the shards and some owners. Any shard may answer, so home is not needed."""
-        root = self._root or self
-        request = shard_pb2.GetDirectoryRequest(namespaces=namespaces)
-        others = [shard for shard in root._directory.addresses if shard != root._port_shard]
-
-        async def ask(
-            shard: int | None, delay: float
-        ) -> tuple[int | None, shard_pb2.GetDirectoryResponse]:
-            await asyncio.sleep(delay)
-            pool = root if shard is None else root.for_shard(shard)
-            return shard, await pool._call(
-                lambda s: s.shards.GetDirectory, request, within=LOOKUP_WITHIN, lookup=True
-            )
-
-        tasks = [
-            asyncio.create_task(ask(shard, number * LOOKUP_HEAD_START))
-            for number, shard in enumerate([None, *others[:2]])
-        ]
-        try:
-            for answer in asyncio.as_completed(tasks):
-                with contextlib.suppress(ApiError):
-                    root._detour, found = await answer
-                    break
-            else:
-                _, found = tasks[0].result()  # raises its error
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-        root._directory.update(found)
-        for pool in root._shard_pools.values():
-            pool._follow_directory()
-        return found
+    def members(self) -> dict[str, str]:
+        return {node: address for node, address in self.nodes.items() if node not in self._removed}
 
     async def call(
         self,
-        method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Resp]],
-        request: _Req,
-        *,
-        within: float,
-        node: str | None = None,
-        since: float | None = None,
-        failed: Failure | None = None,
-    ) -> _Resp:
-        """Makes one call, with retries, until it is answered or `within` seconds pass.
-
-        That time includes waiting behind this pool's other calls, unless a node is named.
-
-        Args:
-            request: sent unchanged on each try, so a write keeps its request ID.
-            node: ask this node only; the first failure is then raised.
-            since: the `time.monotonic` value from which `within` counts. None means now.
-            failed: the failure of a first try that the caller made, such as on a stream.
-
-        Raises:
-            ApiError: the subclass for the node's reason; NoLeader, Unavailable,
-                DeadlineExceeded or OutcomeUnknown when time is up.
-        """
-        refuse_too_large(request)
-        since = time.monotonic() if since is None else since
-        pool = self
-        if node is None and failed is None:
-            pool = await self.locate(request, within)
-        elif node is None or PINNED.get() is not None:
-            pool = self.for_request(request)
-        if node is not None and pool is not self:
-            node = await pool._way_to(node)
-        retry = Retry(self._uniform)
-        while True:
-            try:
-                return await pool._call(
-                    method,
-                    request,
-                    within=within,
-                    node=node,
-                    since=since,
-                    failed=failed,
-                    retry=retry,
-                )
-            except _Rerouted:
-                pool, failed = self.for_request(request), None
-
-    async def _call(
-        self,
-        method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Resp]],
+        method: Unary[_Req, _Resp],
         request: _Req,
         *,
         within: float,
@@ -287,14 +209,21 @@ class Pool:
         since: float | None = None,
         failed: Failure | None = None,
         retry: Retry | None = None,
-        lookup: bool = False,
+        queued: bool = True,
+        pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> _Resp:
-        """As `call`, in this pool. A `lookup` neither waits behind other calls nor is rerouted."""
+        """As `Router.call`, in this group.
+
+        Args:
+            retry: the failures so far, if the call began in another pool.
+            queued: whether to wait behind this pool's other calls.
+            pause: waits between tries. It may raise to end the call here.
+        """
         deadline = (time.monotonic() if since is None else since) + within
         self._check_owner()
-        queue = self._queue if node is None and not lookup else None
+        queue = self._queue if node is None and queued else None
         entered: float | None = None
-        retry = retry or Retry(self._uniform)
+        retry = retry or Retry(self._caller.uniform)
         avoid: str | None = None
         try:
             while True:
@@ -305,20 +234,22 @@ class Pool:
                         entered = time.monotonic()
                     target = node or await self.choose(avoid, within=deadline - time.monotonic())
                     left = deadline - time.monotonic()
-                    result = await self._try(method, request, target, left, pinned=node is not None)
+                    result: _Resp | Failure = await self._caller.attempt(
+                        self, method, request, target, left, pinned=node is not None
+                    )
                 else:
                     result, failed = failed, None
                 again = retry.next(result) if isinstance(result, Failure) and not node else None
-                if self._pins and isinstance(result, Failure) and result.reason == "WRONG_SHARD":
+                if self.pins and isinstance(result, Failure) and result.reason == "WRONG_SHARD":
                     again = None
                 if queue is not None:
                     queue.failure = retry.failures[-1] if again else None
                 if not isinstance(result, Failure):
                     if queue is not None and entered is not None and not retry.failures:
-                        queue.note_success(_method_name(request), time.monotonic() - entered)
+                        queue.note_success(method_name(request), time.monotonic() - entered)
                     return result
                 if again is None:
-                    error = self._final(result, request, node, min(within, _retry.TRY_TIMEOUT))
+                    error = final_error(result, request, node, min(within, _retry.TRY_TIMEOUT))
                     error.may_have_taken_effect = _retry.may_have_taken_effect(
                         retry.failures, _request_id(request)
                     )
@@ -326,127 +257,61 @@ class Pool:
                 if time.monotonic() + again.pause >= deadline:
                     break
                 avoid = self.take_hint(result, again)
-                if not lookup:
-                    self._doubt(request)
-                await asyncio.sleep(again.pause)
-                if not lookup and self.for_request(request) is not self:
-                    raise _Rerouted
+                await pause(again.pause)
         finally:
             if queue is not None and entered is not None:
                 queue.leave()
-        what = _method_name(request)
+        what = method_name(request)
         if queue is not None and not retry.failures:
             raise queue.expired(what, within)
         raise _retry.out_of_time(
             retry.failures, what=what, timeout=within, request_id=_request_id(request)
         )
 
-    async def stream(
+    async def read(
         self,
-        method: Callable[[Stubs], UnaryStreamMultiCallable[_Req, _Resp]],
-        request: Callable[[], _Req],
-        *,
+        method: Streaming[_Req, _Resp],
+        request: _Req,
+        node: str,
         within: float,
-    ) -> AsyncIterator[_Resp]:
-        """Reads a server stream, and reopens it with `request()` whenever it breaks.
+        *,
+        watch: bool,
+    ) -> AsyncGenerator[_Resp, None]:
+        """Reads a server stream from one node to its end. Raises StreamBroken.
 
-        The first message must arrive within `within` seconds. After that, retries never stop.
-
-        Raises:
-            ApiError: a non-retryable error, or a timeout before the first message.
+        Args:
+            within: seconds to wait for each message; in a watch, for the first.
+            watch: whether the stream has heartbeats, so that silence starts a failover.
         """
-        deadline = time.monotonic() + within
-        started = False
-        retry = Retry(self._uniform)
-        avoid: str | None = None
-        pool = await self.locate(request(), within) if self.is_sharded else self
-        while True:
-            asked = request()
-            pool = pool.for_request(asked)
-            target = await pool.choose(avoid)
-            first_within = (
-                STREAM_SILENCE_MAX
-                if started
-                else max(0.05, min(_retry.TRY_TIMEOUT, deadline - time.monotonic()))
-            )
-            link = pool._link(target)
-            call = method(link.stubs)(asked, metadata=pool._call_metadata())
-            link.calls += 1
-            expected_in = 0.0
-            try:
-                while True:
-                    # Not wait_for: on Python 3.11 it loses a cancellation that comes with a result.
-                    async with asyncio.timeout(first_within), link.waiting(expected_in):
-                        message = await call.read()
-                    if message is grpc.aio.EOF:
-                        failure = pool._failure(target, "UNAVAILABLE", "the node ended the stream")
-                        break
-                    if not started or retry.failures:
-                        pool._learn_from(link, await call.initial_metadata())
-                    started, first_within = True, STREAM_SILENCE_MAX
-                    expected_in = WATCH_HEARTBEAT
-                    retry.succeeded()
-                    yield cast("_Resp", message)
-            except grpc.aio.AioRpcError as error:
-                task = asyncio.current_task()
-                if task is not None and task.cancelling():
-                    raise asyncio.CancelledError from error  # the read was cancelled, not broken
-                failure = pool._decode(target, error)
-            except TimeoutError:
-                failure = pool._failure(target, "DEADLINE_EXCEEDED", "the node stopped responding")
-            except Superseded:
-                failure = pool._superseded(target)
-            finally:
-                link.calls -= 1
-                call.cancel()
-            again = retry.next(failure)
-            if again is None:
-                raise failure.error(None)
-            if not started and time.monotonic() + again.pause >= deadline:
-                what = _method_name(request())
-                raise _retry.out_of_time(retry.failures, what=what, timeout=within, request_id=None)
-            avoid = pool.take_hint(failure, again)
-            pool._doubt(asked)
-            await asyncio.sleep(again.pause)
+        link = self._link(node)
+        call = method(link.stubs)(request, metadata=self._call_metadata())
+        link.calls += 1
+        expected_in = 0.0
+        try:
+            while True:
+                waiting = link.waiting(expected_in) if watch else contextlib.nullcontext()
+                # Not wait_for: on Python 3.11 it loses a cancellation that comes with a result.
+                async with asyncio.timeout(within), waiting:
+                    message = await call.read()
+                if message is grpc.aio.EOF:
+                    return
+                if watch and not expected_in:
+                    self._learn_from(link, await call.initial_metadata())
+                    within, expected_in = STREAM_SILENCE_MAX, WATCH_HEARTBEAT
+                yield cast("_Resp", message)
+        except (grpc.aio.AioRpcError, Superseded, TimeoutError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, grpc.aio.AioRpcError) and task is not None and task.cancelling():
+                raise asyncio.CancelledError from error  # the read was cancelled, not broken
+            raise StreamBroken(self._decode(node, error)) from error
+        finally:
+            link.calls -= 1
+            call.cancel()
 
     def openings(self) -> asyncio.Semaphore:
         """A semaphore to hold while opening a stream, which may be retried for a long time."""
         self._check_owner()
         return self._openings
-
-    async def download(
-        self,
-        method: Callable[[Stubs], UnaryStreamMultiCallable[_Req, _Resp]],
-        request: _Req,
-        *,
-        node: str,
-    ) -> AsyncIterator[_Resp]:
-        """Reads a stream from one node to its end. A broken download is not resumed.
-
-        Raises:
-            ApiError: the node rejected the call, ended it early or stopped responding.
-        """
-        pool = self if PINNED.get() is None else self.for_request(request)
-        node = node if pool is self else await pool._way_to(node)
-        link = pool._link(node)
-        call = method(link.stubs)(request, metadata=pool._call_metadata())
-        link.calls += 1
-        failure: Failure | None = None
-        try:
-            while True:
-                async with asyncio.timeout(DOWNLOAD_SILENCE_MAX):
-                    message = await call.read()
-                if message is grpc.aio.EOF:
-                    return
-                yield cast("_Resp", message)
-        except grpc.aio.AioRpcError as error:
-            failure = pool._decode(node, error)
-        except TimeoutError:
-            failure = pool._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
-        finally:
-            link.calls -= 1
-            call.cancel()
-        raise self._final(failure, request, node, DOWNLOAD_SILENCE_MAX)
 
     def session(self, node: str) -> SessionStream:
         """Opens a worker session with one node; nothing is sent before the first frame."""
@@ -463,8 +328,8 @@ class Pool:
             within: seconds that the caller has left; at most half are spent waiting.
         """
         self._check_owner()
-        if self._root is not None and not self._members and self.is_sharded:
-            self._root._directory.refresh(self.directory)
+        if not self._own_ports:
+            self._on_lost()
         while unused := next((link for link in self._retired if not link.calls), None):
             self._retired.remove(unused)
             await unused.stubs.channel.close()
@@ -480,29 +345,30 @@ class Pool:
 
     def pick(self, avoid: str | None = None) -> str:
         """The node to ask next: the leader if connected, else who named it, else each in turn."""
+        if preferred := self._prefer(self, avoid):
+            return preferred
         if self.leader is not None and self.leader != avoid:
             if self.leader == self._informant or self.reaches_leader():
                 return self.leader
             if self._informant is not None:
                 return self._informant
-        self._silent = {name for name in self._silent if not self._link(name).is_connected()}
-        usable = [
-            name
-            for name in self.nodes
-            if name not in self._learned or self._link(name).is_connected()
-        ]
+        self._silent = {name for name in self._silent if not self.reaches(name)}
+        usable = [name for name in self.nodes if name not in self._learned or self.reaches(name)]
         names = [name for name in usable if name not in self._silent | self._removed] or usable
-        if self._members:  # a shard's own ports, rather than those that forward to them
-            names = [name for name in names if name in self._members] or names
+        if self._own_ports:  # rather than those that forward to them
+            names = [name for name in names if name in self._own_ports] or names
         for _ in names:
             self._turn = (self._turn + 1) % len(names)
             if names[self._turn] != avoid:
                 break
         return names[self._turn]
 
+    def reaches(self, node: str) -> bool:
+        """Whether the channel to a node is connected; starts connecting if not."""
+        return self._link(node).is_connected()
+
     def reaches_leader(self) -> bool:
-        """Whether the channel to the presumed leader is connected; starts connecting if not."""
-        return self.leader is not None and self._link(self.leader).is_connected()
+        return self.leader is not None and self.reaches(self.leader)
 
     def learn(self, leader_id: str, address: str = "", informant: str | None = None) -> str | None:
         """Records the leader that a node reported. Returns its key in `nodes`, or None if unknown.
@@ -539,9 +405,6 @@ class Pool:
 
     async def close(self) -> None:
         """Closes the channels that belong to the running loop; the pool may be used again."""
-        await self._directory.close()
-        for pool in list(self._shard_pools.values()):
-            await pool.close()
         links = [*self._links.values(), *self._retired]
         self._links, self._retired = {}, []
         if self._owner == (os.getpid(), asyncio.get_running_loop()):
@@ -551,84 +414,46 @@ class Pool:
             for link in links:
                 await link.stubs.channel.close()
 
-    def _shard_pool(self, shard: int, *, pins: bool) -> Pool:
-        if not pins and shard == self._port_shard:
-            return self
-        pool = self._shard_pools.get((shard, pins))
-        if pool is None:
-            nodes = Nodes({}, cluster_id=self._cluster_id, credentials=self.credentials)
-            pool = self._shard_pools[shard, pins] = Pool(
-                nodes,
-                uniform=self._uniform,
-                dial=self._dial_address,
-                queued=self._queued,
-                wall_ms=self._wall_ms,
-            )
-            pool._root, pool._shard, pool._pins = self, shard, pins
-            pool._sent, pool._uses_file_endpoints, pool.logs_leader = self._sent, False, False
-            pool._follow_directory()
-        return pool
-
-    def _follow_directory(self) -> None:
-        """Updates a shard's pool with its addresses and the configured endpoints."""
-        root, shard = cast("Pool", self._root), cast("int", self._shard)
-        for name, address in root.nodes.items():
+    def follow(self, endpoints: Pool, own_ports: Mapping[str, str] | None) -> None:
+        """Adds the group's own ports, and the endpoints that forward to it if those are closed."""
+        for name, address in endpoints.nodes.items():
             self.nodes[address] = address
-            if name in root._learned:
+            if name in endpoints._learned:
                 self._learned.add(address)
-        members = root._directory.addresses.get(shard)
-        if members and members != self._members:
-            self._members = members
-            self.nodes.update(members)
-            self._learned.update(members)
+        if own_ports and own_ports != self._own_ports:
+            self._own_ports = own_ports
+            self.nodes.update(own_ports)
+            self._learned.update(own_ports)
             if self.leader is None:  # a guess, so that `choose` waits for a direct connection
-                self.learn(*next(iter(members.items())))
+                self.learn(*next(iter(own_ports.items())))
                 self._informant = None
 
-    async def _way_to(self, node: str) -> str:
-        """In a shard's pool: a member's process of the shard, or else its configured endpoint."""
-        root = cast("Pool", self._root)
+    async def way_to(self, node: str, endpoints: Pool) -> str:
+        """The key of a member's own port if that can be reached, and else of its endpoint."""
         if node in self.nodes:
             await self._link(node).connect(HINT_CONNECT_WITHIN)
-            if node not in root.nodes or self._link(node).is_connected():
+            if node not in endpoints.nodes or self.reaches(node):
                 return node
-        address = self.nodes[root.nodes[node]] = root.nodes[node]
+        address = self.nodes[endpoints.nodes[node]] = endpoints.nodes[node]
         return address
 
-    def _doubt(self, request: Any) -> None:
-        """After a failure, checks whether the namespace has another owner by now."""
-        root = self._root or self
-        if root._port_shard is not None and root.calls_owners:
-            root._directory.refresh(root.directory, namespace_of(request))
-
     def _learn_shards(self, found: Mapping[str, str], request: Any = None) -> None:
-        """Learns about shards from the metadata of a response."""
-        root = self._root or self
-        if not found.get(SHARD, "").isdecimal():
-            return
-        if self is root or root._port_shard is None:
-            root._port_shard = int(found[SHARD])
-        if not root.calls_owners:
-            return
-        shard = int(found[SHARD])
-        if request is not None and found.get(OWNER, "").isdecimal():
-            shard = int(found[OWNER])
-            if namespace := namespace_of(request):
-                root._directory.note_owner(namespace, shard)
-        if shard not in root._directory.addresses:
-            root._directory.refresh(root.directory)
+        if found.get(SHARD, "").isdecimal():
+            self.port_shard = int(found[SHARD])
+            names_owner = request is not None and found.get(OWNER, "").isdecimal()
+            self._on_shard(self.port_shard, int(found[OWNER]) if names_owner else None, request)
 
     def _check_owner(self) -> None:
         owner = (os.getpid(), asyncio.get_running_loop())
         if self._owner != owner:
-            if self._dial_address is None:
+            if self._caller.dial is None:
                 Forks.check()  # before dropping old channels, which would hang after a fork
             self._owner, self._links, self._retired = owner, {}, []
-            self._queue = call_queue.CallQueue() if self._queued else None
+            self._queue = call_queue.CallQueue() if self._caller.is_queued else None
             self._openings = asyncio.Semaphore(OPENINGS_MAX)
             self._discovery = None
 
-    async def _discover(self) -> None:
+    async def discover(self) -> None:
         """Learns the members from a connected node. Configured addresses are kept."""
         if self._owner != (os.getpid(), asyncio.get_running_loop()):
             return
@@ -666,12 +491,12 @@ class Pool:
 
     def _new_link(self, node: str) -> Link:
         # Only a secured cluster changes its members.
-        has_token = self._in_use is not None and self._in_use.token
-        if self._discovery is None and has_token and self._dial_address is None:
-            self._discovery = discovery.Discovery(self._discover)
+        has_token = self._caller.credentials and self._caller.token()
+        if self._discovery is None and has_token and self._caller.dial is None:
+            self._discovery = discovery.Discovery(self.discover)
         address = self.nodes[node]
-        on_silence = self._fail_over if self._dial_address is None else None
-        return Link(node, address, Stubs(self._open(address)), on_silence)
+        on_silence = self._fail_over if self._caller.dial is None else None
+        return Link(node, address, Stubs(self._caller.open(address)), on_silence)
 
     def _retire(self, node: str) -> None:
         if node in self._links:
@@ -695,46 +520,33 @@ class Pool:
         self.learn(leader_id, address, informant.node)
         silent.abandon()
 
-    def _open(self, address: str) -> grpc.aio.Channel:
-        if self._dial_address is not None:
-            return self._dial_address(address)
-        if self._in_use is None:
-            return open_channel(address)
-        return open_channel(address, self._in_use.ca.encode(), self._in_use.server_name)
-
     def _refresh_credentials(self) -> None:
-        """Applies changes to the credential file. Open streams keep their channels."""
-        if self.credentials is None or self._in_use is None:
-            return
-        previous, self._in_use = self._in_use, self.credentials.current()
-        if self._in_use is previous:
-            return
-        if (self._in_use.ca, self._in_use.server_name) != (previous.ca, previous.server_name):
+        """Applies changes to the credentials. Open streams keep their channels."""
+        if (trust := self._caller.trust()) != self._trust:
+            self._trust = trust
             for node in list(self._links):
                 self._retire(node)
-        if self._uses_file_endpoints:
-            self.nodes.update(self._in_use.endpoints)
-            self._learned.difference_update(self._in_use.endpoints)
+        credentials = self._caller.credentials
+        if self.file and credentials and (own := credentials.current()) is not self.file:
+            self.file = own
+            self.nodes.update(own.endpoints)
+            self._learned.difference_update(own.endpoints)
 
-    async def _try(
-        self,
-        method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Resp]],
-        request: _Req,
-        node: str,
-        within: float,
-        *,
-        pinned: bool,
+    async def attempt(
+        self, method: Unary[_Req, _Resp], request: _Req, node: str, within: float, *, pinned: bool
     ) -> _Resp | Failure:
+        """Makes one try at a node. If it is `pinned` to that node, silence starts no failover."""
         link = self._link(node)
         watched = link.is_watched and not pinned
         if not watched:
             within = min(within, _retry.TRY_TIMEOUT)
+        first_sent = self._caller.first_sent(request)
         link.calls += 1
         try:
             call = method(link.stubs)(
                 request,
                 timeout=max(within, 0.001),
-                metadata=(*self._call_metadata(), *self._first_sent(request), *partial.metadata()),
+                metadata=(*self._call_metadata(), *first_sent, *partial.metadata()),
             )
             async with link.waiting(limited=True) if watched else contextlib.nullcontext():
                 response = await call
@@ -742,52 +554,26 @@ class Pool:
             sources = await call.initial_metadata(), await call.trailing_metadata()
             self._learn_from(link, *sources, request=request)
             partial.note(sources[1])
-        except grpc.aio.AioRpcError as error:
+        except (grpc.aio.AioRpcError, Superseded, TimeoutError) as error:
             return self._decode(node, error)
-        except Superseded:
-            return self._superseded(node)
-        except TimeoutError:
-            return self._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
         finally:
             link.calls -= 1
         return response
 
-    def _metadata(self) -> tuple[tuple[str, str], ...]:
+    def _metadata(self) -> Metadata:
         """The token, and the cluster id, so that a node of another cluster refuses the call."""
-        cluster: Metadata = () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
+        cluster_id, token = self._caller.cluster_id, self._caller.token()
+        found: Metadata = () if cluster_id is None else ((_CLUSTER_ID, cluster_id),)
         if self._shard is not None:
-            cluster += ((SHARD, str(self._shard)),)
-        if self._in_use is None or not self._in_use.token:
-            return cluster
-        return (*cluster, ("authorization", f"Bearer {self._in_use.token}"))
+            found += ((SHARD, str(self._shard)),)
+        return (*found, ("authorization", f"Bearer {token}")) if token else found
 
     def _call_metadata(self) -> Metadata:
         """For a user's call. Unless it is pinned, any node may pass it on to another shard."""
         metadata = self._metadata()
-        if self._pins or not self.is_sharded:
+        if self.pins or (self._shard is None and self.port_shard is None):
             return metadata
         return (*(each for each in metadata if each[0] != SHARD), (SHARD_AWARE, "1"))
-
-    def _first_sent(self, request: object) -> tuple[tuple[str, str], ...]:
-        """The header with a write's first send time, which keeps late retries from applying twice.
-
-        The cluster forgets request IDs after a day, and uses this time to reject older retries. The
-        times are kept only in this process, for the last `SENT_MAX` writes.
-        """
-        request_id = _request_id(request)
-        if request_id is None:
-            return ()
-        self.begins(request_id)
-        return ((_REQUEST_TIME, str(self._sent[request_id])),)
-
-    def begins(self, request_id: str) -> bool:
-        """Records the first send time of a write. Returns False if it was sent before."""
-        if request_id in self._sent:
-            return False
-        self._sent[request_id] = self._wall_ms()
-        if len(self._sent) > SENT_MAX:
-            self._sent.popitem(last=False)
-        return True
 
     def take_hint(self, failure: Failure, again: Again) -> str | None:
         """Applies a failure's leader hint, and returns the node to avoid on the next try."""
@@ -809,8 +595,7 @@ class Pool:
 
     def _learn_from(self, link: Link, *sources: Any, request: Any = None) -> None:
         for found in map(headers, sources):
-            if SHARD in found:
-                self._learn_shards(found, request)
+            self._learn_shards(found, request)
             if self._shard is not None and found.get(SHARD, "0") != str(self._shard):
                 continue  # the leader and term are those of another shard
             if leader_id := found.get(LEADER_ID):
@@ -819,35 +604,35 @@ class Pool:
                 self.learn(leader_id, found.get(LEADER_ADDRESS, ""), link.node)
                 return
 
-    def _superseded(self, node: str) -> Failure:
-        message = "the node stopped responding, and another node leads"
-        return replace(self._failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
-
-    def _decode(self, node: str, error: grpc.aio.AioRpcError) -> Failure:
+    def _decode(
+        self, node: str, error: grpc.aio.AioRpcError | Superseded | TimeoutError
+    ) -> Failure:
+        if isinstance(error, TimeoutError):
+            return self.failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
+        if isinstance(error, Superseded):
+            message = "the node stopped responding, and another node leads"
+            return replace(self.failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
         self._learn_shards(headers(error.trailing_metadata()))
-        failure = self._failure(node, error.code().name, error.details() or "")
+        failure = self.failure(node, error.code().name, error.details() or "")
         return with_error_details(failure, error)
 
     def refused(self, node: str, status: status_pb2.Status) -> Failure:
         """Converts the error status of one item in a batch to a failure."""
-        return with_details(self._failure(node, _CODES[status.code], status.message), status)
+        return with_details(self.failure(node, _CODES[status.code], status.message), status)
 
-    def _failure(self, node: str, code: str, message: str) -> Failure:
+    def failure(self, node: str, code: str, message: str) -> Failure:
         return Failure(node=node, address=self.nodes[node], code=code, message=message)
 
-    def _final(
-        self, failure: Failure, request: object, node: str | None, within: float
-    ) -> ApiError:
-        """The exception for a failure that is not retried. Names an unreachable `node`."""
-        if failure.reason or node is None:
-            return failure.error(_request_id(request))
-        waited = within if failure.code == "DEADLINE_EXCEEDED" else None
-        return _retry.out_of_time(
-            [failure], what=_method_name(request), timeout=waited, request_id=None
-        )
+
+def final_error(failure: Failure, request: object, node: str | None, within: float) -> ApiError:
+    """The exception for a failure that is not retried. Names an unreachable `node`."""
+    if failure.reason or node is None:
+        return failure.error(_request_id(request))
+    waited = within if failure.code == "DEADLINE_EXCEEDED" else None
+    return _retry.out_of_time([failure], what=method_name(request), timeout=waited, request_id=None)
 
 
-def _method_name(request: object) -> str:
+def method_name(request: object) -> str:
     return type(request).__name__.removesuffix("Request")
 
 

@@ -8,15 +8,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
 
-from tocsin._transport.channel._grpc import (
-    Stubs,
-)
+from tocsin._transport.channel._grpc import Stubs
 from tocsin._transport.link import Superseded
 from tocsin._transport.retry import Failure
-from tocsin.v1 import (
-    job_pb2,
-    worker_pb2,
-)
+from tocsin.v1 import job_pb2, worker_pb2
 
 if TYPE_CHECKING:
     from tocsin._transport.channel._pool import Pool
@@ -93,8 +88,6 @@ class Stream(Generic[_Req, _Resp]):
 
     def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
         """Decodes a stream error. gRPC's INTERNAL and UNKNOWN mean a broken connection here."""
-        if isinstance(error, Superseded):
-            return StreamBroken(self._pool._superseded(self.node))
         failure = self._pool._decode(self.node, error)
         if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
             failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
@@ -102,7 +95,7 @@ class Stream(Generic[_Req, _Resp]):
 
     def failure(self, code: str, message: str) -> Failure:
         """Builds a failure that the caller detected on this stream, such as a timeout."""
-        return self._pool._failure(self.node, code, message)
+        return self._pool.failure(self.node, code, message)
 
 
 SessionStream = Stream[worker_pb2.SessionRequest, worker_pb2.SessionResponse]
