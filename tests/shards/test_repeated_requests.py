@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from tests.support.api import until
 from tests.support.shards import sharded
-from tests.support.spanning import fill, move, names, user
+from tests.support.spanning import fill, job, move, names, user
+from tocsin_node.core.command import SCHEMA, JoinHost
 
 
 async def cancelled_runs(caller, namespaces):
@@ -36,3 +38,50 @@ async def test_a_retry_by_filter_changes_each_run_once(tmp_path, repeats_before_
         repeats.append(await retry())
         assert await names(caller, "ListRuns", "runs", filter="state=PENDING") == []
         assert repeats == [first] * len(repeats)
+
+
+@pytest.mark.parametrize("secured", [False, True])
+async def test_a_batch_from_before_the_first_shard_is_not_applied_again(tmp_path, secured):
+    async with sharded(tmp_path, 1, secured=secured) as cluster:
+        caller = user(cluster)
+        grants = [{"name": name, "queues": ["default"]} for name in "ab"]
+        await caller.call("ApplyAccess", namespaces=grants)
+        runs = await cancelled_runs(caller, "ab")
+        await caller.call("ApplyJobs", jobs=[job("b/upstream")])
+        mixed = [job("a/edited"), job("Bad"), job("b/deleted"), job("a/j0")]
+        tied = [job("a/first"), job("a/next", after=[{"job": "b/upstream"}])]
+        requests = [
+            ("ApplyJobs", {"jobs": mixed, "request_id": "mixed"}),
+            ("ApplyJobs", {"jobs": tied, "request_id": "tied"}),
+            ("RetryRuns", {"names": [*runs, "b/j0/manual-missing"], "request_id": "retry"}),
+        ]
+        first = [await caller.call(method, **request) for method, request in requests]
+        await caller.call("ApplyJobs", jobs=[job("a/edited", description="edited")])
+        for name in "b/deleted", "a/next":
+            await caller.call("DeleteJob", name=name)
+        await caller.call("CancelRuns", names=runs)
+        before = await caller.call("ListJobs")
+
+        await cluster.add_shard()
+        for moved in None, "a", "b":
+            if moved:
+                await move(cluster, moved, 1)
+            assert [await caller.call(method, **request) for method, request in requests] == first
+            assert (await caller.call("ListJobs")).jobs == before.jobs
+            assert await names(caller, "ListRuns", "runs", filter="state=PENDING") == []
+
+
+async def test_a_repeated_removal_leaves_a_host_that_has_joined_again(tmp_path):
+    async with sharded(tmp_path, 1) as cluster:
+        caller, home = user(cluster), await cluster.state()
+        await until(lambda: home.schema == SCHEMA)
+        joining = JoinHost("web1", ("web",), "", ())
+        await cluster.execute(0, joining)
+        await caller.call("RemoveHost", name="web1", request_id="remove")
+        await cluster.execute(0, joining)
+        await cluster.add_shard()
+        await cluster.execute(1, joining)
+        await caller.call("RemoveHost", name="web1", request_id="remove")
+        assert list((await cluster.state(1)).roster.hosts) == [("web", "web1")]
+        await caller.call("RemoveHost", name="web1")
+        assert not (await caller.call("ListHosts")).hosts

@@ -343,6 +343,10 @@ class RunService:
     ) -> dict[str, Any]:
         """Changes the named runs. With shards, each namespace's runs form a separate request."""
         is_sharded = self._replica.state.sharding.is_sharded
+        recalled: list[run_pb2.ItemResult] = []
+        if is_sharded and len(set(map(namespace_of, names))) > 1:
+            recalled = self._recall(self._key(context, request_id, body(names)), names)
+            names = names[len(recalled) :]
         namespaces = [namespace_of(name) if is_sharded else "" for name in names]
         groups: dict[str, list[str]] = {}
         for namespace, name in zip(namespaces, names, strict=True):
@@ -355,7 +359,30 @@ class RunService:
 
         answers = all_answers(await asyncio.gather(*map(change, groups), return_exceptions=True))
         results = dict(zip(groups, answers, strict=True))
-        return _counted([next(results[namespace]) for namespace in namespaces])
+        return _counted(recalled + [next(results[namespace]) for namespace in namespaces])
+
+    async def recall_named(
+        self, request: _ChangeRequest, context: CallContext
+    ) -> list[run_pb2.ItemResult]:
+        """The results of the first runs of a request that came before the cluster had shards."""
+        names = run_names(request, faults := Violations())
+        if isinstance(request, run_pb2.RetryRunsRequest):
+            body = digest(_retry_method(request), names)
+        else:
+            body = digest("CancelRuns", names, admission.note(request.reason, "reason", faults))
+        return self._recall(self._key(context, request.request_id, body), names)
+
+    def _recall(self, key: RequestKey, names: tuple[str, ...]) -> list[run_pb2.ItemResult]:
+        """The stored results of the batches that `_change` has applied under a key."""
+        refusals: list[Reason | None] = []
+        while (at := len(refusals)) < len(names):
+            known = self._replica.state.requests.find(
+                replace(key, id=f"{key.id}.{at}") if at else key
+            )
+            if known is None or known.digest != key.digest:
+                break
+            refusals += core_runs.read_refusals(known.subject)
+        return list(map(_item, names, refusals))
 
     async def _change(
         self, key: RequestKey, names: tuple[str, ...], command: _Command, context: CallContext

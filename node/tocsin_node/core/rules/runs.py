@@ -434,12 +434,17 @@ def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
     """The original result of a repeated request about several runs."""
     if isinstance(known, Rejected):
         return known
+    return Applied(read_refusals(state.requests[state.requests.id_of(key)].subject), repeated=True)
+
+
+def read_refusals(text: str) -> tuple[Reason | None, ...]:
+    """Parses the output of `_refusals_text`."""
     refusals: list[Reason | None] = []
-    for part in state.requests[state.requests.id_of(key)].subject.split():
+    for part in text.split():
         mark = part.lstrip("0123456789")
         reason = None if mark == "+" else Reason(mark)
         refusals += [reason] * int(part[: len(part) - len(mark)])
-    return Applied(tuple(refusals), repeated=True)
+    return tuple(refusals)
 
 
 def sweep_runs(state: State, command: SweepRuns) -> Result:

@@ -195,8 +195,15 @@ class ApplyCall:
                 done[place] = Outcome(refusal=one)
             else:
                 open_[place] = one
+        is_whole = not self._replica.state.sharding.is_sharded
+        if not is_whole and (records := self._records(open_, 0)):
+            if len({namespace_of(one.name) for one in open_.values()}) == 1:
+                is_whole = all(subject is not None for _, subject in records)
+            else:
+                done |= self.recall(wanted, rounds=rounds)
+                open_ = {place: one for place, one in open_.items() if place not in done}
         for round_ in range(rounds):
-            parts, keys = self._cut(open_, round_)
+            parts, keys = self._cut(open_, round_, is_whole=is_whole)
             if not round_ and self._may_join(open_.values(), len(parts)):
                 parts, keys = await self._create_joined(parts, keys, create, done)
             # Propose the parts in order, because a job may depend on an earlier one.
@@ -261,11 +268,44 @@ class ApplyCall:
         left = [(part, key) for part, key in keyed if part[0][0] not in done]
         return [part for part, _ in left], (key for _, key in left)
 
+    def recall(self, wanted: Sequence[Wanted | RequestError], *, rounds: int) -> dict[int, Outcome]:
+        """The outcomes, by index, that this call had before the cluster had shards."""
+        done: dict[int, Outcome] = {}
+        open_ = {place: one for place, one in enumerate(wanted) if isinstance(one, Wanted)}
+        for round_ in range(rounds):
+            records, open_ = self._records(open_, round_), {}
+            for part, subject in records:
+                if subject is None:
+                    continue
+                for (place, one), (mark, _) in zip(part, _results(Applied(subject)), strict=True):
+                    if mark in _CONFLICTS:
+                        open_[place] = one
+                    else:
+                        done[place] = _outcome(one.name, mark, None, None)
+        return done
+
+    def _records(self, wanted: dict[int, Wanted], round_: int) -> list[tuple[_Part, str | None]]:
+        """The parts, as cut without shards, whose request ids are stored.
+
+        Each comes with its stored outcomes, or None if the id was used for other jobs.
+        """
+        requests, scope = self._replica.state.requests, self._request.scope
+        found: list[tuple[_Part, str | None]] = []
+        for number, part in enumerate(_parts(wanted)):
+            request_id = f"{self._request.id}.{round_}.{number}"
+            if request_id in requests or f"{scope}/{request_id}" in requests:
+                key = self._key(f"{round_}.{number}", part, scope)
+                known = requests.find(key)
+                found.append(
+                    (part, known.subject if known and known.digest == key.digest else None)
+                )
+        return found
+
     def _cut(
-        self, wanted: dict[int, Wanted], round_: int
+        self, wanted: dict[int, Wanted], round_: int, *, is_whole: bool
     ) -> tuple[list[_Part], Iterator[RequestKey]]:
-        """Splits jobs into parts with request keys. With shards, a part has one namespace."""
-        if not self._replica.state.sharding.is_sharded:
+        """Splits jobs into parts with request keys. Unless `is_whole`, a part has one namespace."""
+        if is_whole:
             numbered = [(n, part, self._request.scope) for n, part in enumerate(_parts(wanted))]
         else:
             namespaces: dict[str, dict[int, Wanted]] = {}

@@ -162,6 +162,33 @@ class JobWrites(ServiceBase):
     async def ApplyJobs(  # noqa: N802
         self, request: job_pb2.ApplyJobsRequest, context: CallContext
     ) -> job_pb2.ApplyJobsResponse:
+        wanted = await self._wanted(request, context)
+        shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
+        await self._zones.know(shapes.values(), timeout=context.timeout_s())
+        jobs = (one for one in wanted if isinstance(one, Wanted))
+        await self._claim(((one.name, one.shape.queue) for one in jobs), context)
+        for one in wanted if self._replica.state.wide_active else ():
+            if isinstance(one, Wanted):
+                await self._replan_now(one.name, context)
+        applying = self._applying(request, wanted, context)
+        outcomes = await applying.apply(
+            wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
+        )
+        if request.columns.names and all(outcome.created for outcome in outcomes):
+            return job_pb2.ApplyJobsResponse(reads_columns=True, all_created=True)
+        return await self._applied(request, wanted, dict(enumerate(outcomes)))
+
+    async def recall_jobs(
+        self, request: job_pb2.ApplyJobsRequest, context: CallContext
+    ) -> tuple[job_pb2.ApplyJobsResponse, list[int]]:
+        """The results that a batch had before the cluster had shards, and their places in it."""
+        wanted = await self._wanted(request, context)
+        outcomes = self._applying(request, wanted, context).recall(wanted, rounds=REPLANS_MAX)
+        return await self._applied(request, wanted, outcomes), list(outcomes)
+
+    async def _wanted(
+        self, request: job_pb2.ApplyJobsRequest, context: CallContext
+    ) -> list[Wanted | RequestError]:
         faults = Violations()
         admission.request_id(request.request_id, faults)
         count, by_column = len(request.jobs), len(request.columns.names)
@@ -178,26 +205,30 @@ class JobWrites(ServiceBase):
             wanted.append(one if context.caller is ANONYMOUS else self._permitted(one, context))
             if time_slice.expired():
                 await time_slice.pause()
-        shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
-        await self._zones.know(shapes.values(), timeout=context.timeout_s())
-        jobs = (one for one in wanted if isinstance(one, Wanted))
-        await self._claim(((one.name, one.shape.queue) for one in jobs), context)
-        for one in wanted if self._replica.state.wide_active else ():
-            if isinstance(one, Wanted):
-                await self._replan_now(one.name, context)
+        return wanted
+
+    def _applying(
+        self,
+        request: job_pb2.ApplyJobsRequest,
+        wanted: list[Wanted | RequestError],
+        context: CallContext,
+    ) -> _apply.ApplyCall:
         namespaces = {namespace_of(one.name) for one in wanted if isinstance(one, Wanted)}
         namespace = namespaces.pop() if len(namespaces) == 1 else ""
         key = context.request_key(request.request_id, b"", self._replica.clock.now_ms(), namespace)
-        applying = _apply.ApplyCall(self._replica, key, timeout_s=context.timeout_s())
-        outcomes = await applying.apply(
-            wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
-        )
+        return _apply.ApplyCall(self._replica, key, timeout_s=context.timeout_s())
+
+    async def _applied(
+        self,
+        request: job_pb2.ApplyJobsRequest,
+        wanted: list[Wanted | RequestError],
+        outcomes: dict[int, _apply.Outcome],
+    ) -> job_pb2.ApplyJobsResponse:
         response = job_pb2.ApplyJobsResponse(reads_columns=True)
-        if by_column and all(outcome.created for outcome in outcomes):
-            response.all_created = True
-            return response
+        time_slice = TimeSlice(self._replica.clock)
         asked = request.columns.names or [job.name for job in request.jobs]
-        for name, one, outcome in zip(asked, wanted, outcomes, strict=True):
+        for place, outcome in outcomes.items():
+            name, one = asked[place], wanted[place]
             result = response.results.add(
                 name=one.name if isinstance(one, Wanted) else name,
                 created=outcome.created,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -53,8 +53,18 @@ class Batch:
     field: str = ""
 
 
+# Given a shard and a call, returns the results that the shard has stored for the whole batch.
+Recall = Callable[[int, Method, Any, CallContext], Awaitable[dict[int, Any]]]
+
+
 async def split(
-    routing: Routing, batch: Batch, method: Method, request: Any, context: CallContext
+    routing: Routing,
+    batch: Batch,
+    method: Method,
+    request: Any,
+    context: CallContext,
+    *,
+    recall: Recall | None,
 ) -> Message | bytes:
     context, parse = routing.with_deadline(context), response_type(method).FromString
     namespaces = [namespace_of(name) for name in batch.names(request)]
@@ -64,8 +74,14 @@ async def split(
     responses: list[Any] = []
 
     async def send(shard: int, places: list[int]) -> RequestError | None:
-        part = request if len(places) == len(namespaces) else batch.select(request, places)
         try:
+            if recall is not None and len(places) < len(namespaces):
+                known = await recall(shard, method, request, context)
+                results.update((place, known[place]) for place in places if place in known)
+                if not (places := [place for place in places if place not in known]):
+                    responses.append(response_type(method)())
+                    return None
+            part = request if len(places) == len(namespaces) else batch.select(request, places)
             responses.append(response := parse(await routing.ask(shard, method, part, context)))
         except RequestError as error:
             routing.corrected(error)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Any
 
 from google.protobuf.message import Message
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError
+from tocsin_node.core.rules import hosts
 from tocsin_node.core.sharding import HOME
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.shards.node import ShardNode
+from tocsin_node.shards.procedures import Procedure
 from tocsin_node.shards.spanning import parts, totals
 from tocsin_node.shards.spanning.batches import interrupted
 from tocsin_node.shards.spanning.span import Span, Spans
@@ -20,6 +23,8 @@ from tocsin_node.shards.spanning.span import Span, Spans
 # As the position of a sweep's part: only check its request id, and report when it was accepted. Any
 # other position is the earliest such time.
 CHECK_ID = "check id"
+
+HAS_HOST = Procedure("spanning.has_host", tuple[str, str], bool)  # takes a name and a queue
 
 
 async def sweep(spans: Spans, method: Method, request: Any, context: CallContext) -> Message:
@@ -71,6 +76,11 @@ async def remove_host(
     span = Span(node, method, context, None)
     await span.each(span.shards, span.probe)
     answers = await _ask_each(node, [HOME], method, request, context)
+    with contextlib.suppress(RequestError):  # an older leader cannot tell
+        if isinstance(answers[0], bytes) and await node.peers.call(
+            HOME, HAS_HOST, (request.name, request.queue)
+        ):
+            return worker_pb2.RemoveHostResponse()  # a repeat, and the host has joined again since
     if isinstance(answers[0], bytes) or answers[0].reason == "HOST_NOT_FOUND":
         answers += await _ask_each(node, span.shards[1:], method, request, context)
     failures = [each for each in answers if isinstance(each, RequestError)]
@@ -81,6 +91,10 @@ async def remove_host(
     if not is_removed:
         raise failures[0]
     return worker_pb2.RemoveHostResponse()
+
+
+async def has_host(node: ShardNode, named: tuple[str, str]) -> bool:
+    return bool(hosts.named(node.replica.state, *named))
 
 
 async def _ask_each(

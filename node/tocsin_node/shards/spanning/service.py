@@ -26,6 +26,7 @@ from tocsin_node.shards.spanning import (
     export,
     pages,
     totals,
+    unsplit,
     watch,
 )
 from tocsin_node.shards.spanning.pages import Listing
@@ -155,6 +156,8 @@ class Spanning:
         self._services = services
         self._guard = guard
         self._spans = Spans(node)
+        self._unsplit = unsplit.Unsplit(node)
+        node.procedures.add(everywhere.HAS_HOST, functools.partial(everywhere.has_host, node))
         replica, runs, ticks = node.replica, services.runs, Ticks(node)
         self.close = ticks.close
         runs.watch_by_time = watch.ShardWatches(node, runs, ticks).frames
@@ -165,6 +168,7 @@ class Spanning:
             service = getattr(services, read.service)
             parts.readers[name] = plain(getattr(service, name.partition("/")[2]))
         parts.readers |= {
+            "JobService/ApplyJobs": self._recall_jobs,
             "RunService/CancelRuns": functools.partial(self._own_sweep, runs.CancelRuns),
             "RunService/RetryRuns": functools.partial(self._own_sweep, runs.RetryRuns),
             "RunService/ExportRuns": export.ShardExport(replica, services.slices, runs).read,
@@ -194,7 +198,14 @@ class Spanning:
         if getattr(request, "filter", ""):
             return await everywhere.sweep(self._spans, method, request, context)
         batch = BATCHES[method.name]
-        return await batches.split(self._node.routing, batch, method, request, context)
+        # Each trigger has its own request id, with or without shards.
+        recall = None if batch is batches.TRIGGERS else self._unsplit.recall
+        return await batches.split(
+            self._node.routing, batch, method, request, context, recall=recall
+        )
+
+    async def _recall_jobs(self, request: Any, context: CallContext, position: str) -> Any:
+        return await self._services.jobs.writes.recall_jobs(request, context)
 
     async def _remove_host(self, method: Method, request: Any, context: CallContext) -> Message:
         self._guard.authorize(method, request, context)
@@ -203,6 +214,9 @@ class Spanning:
     async def _own_sweep(
         self, handler: Any, request: Any, context: CallContext, position: str | int | None
     ) -> Any:
+        if position == unsplit.RECALL:
+            results = await self._services.runs.recall_named(request, context)
+            return run_pb2.CancelRunsResponse(results=results), list(range(len(results)))
         if position != everywhere.CHECK_ID:
             context = dataclasses.replace(context, accepted_ms=int(position or 0))
             return await handler(request, context), None
