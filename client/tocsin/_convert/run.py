@@ -67,6 +67,7 @@ def from_run(message: run_pb2.Run) -> Run:
         parent=message.parent,
         part=read(Part, message.part) if message.parent else None,
         host=message.host,
+        only=tuple(message.only),
         children=read_optional(Children, message, "children"),
     )
 

@@ -67,6 +67,7 @@ def print_run(run: Run) -> None:
         [
             ("run", run.name),
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
+            *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("why", run.state_reason)] if run.state_reason else []),
             *([("blocked by", run.blocked_by)] if run.blocked_by else []),
             ("cause", run.cause),
@@ -102,7 +103,7 @@ def print_run(run: Run) -> None:
         print_attempts(run.attempts)
 
 
-def _family_fields(run: Run) -> list[tuple[str, str]]:
+def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if run.part is not None:
         place = f"{run.part.name} ({run.part.index + 1} of {run.part.count})"
         return [("parent", run.parent), ("host" if run.host else "part", place)]
@@ -112,7 +113,17 @@ def _family_fields(run: Run) -> list[tuple[str, str]]:
         f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
         f"{found.cancelled_count} cancelled"
     )
-    return [("children", f"{counts}; see tocsin run list --parent {run.name}")]
+    more = found.failed_count - len(found.failed)
+    fields: list[tuple[str, str | list[str]]] = [
+        ("children", f"{counts}; see tocsin run list --parent {run.name}"),
+        (
+            "failed",
+            ", ".join(found.failed) + (f" and {more} more" if more and found.failed else ""),
+        ),
+        ("error", _output.lines_of(found.error.message) if found.error else ""),
+        ("took", shown_elapsed(took(run)) if took(run) is not None else ""),
+    ]
+    return [field for field in fields if field[1]]
 
 
 def print_attempts(attempts: Sequence[Attempt]) -> None:
@@ -146,8 +157,11 @@ def _error(attempt: Attempt) -> str:
 def took(run: Run) -> timedelta | None:
     """The time from a run's first attempt to its end, or None if it has not started or ended.
 
-    After a manual retry, it counts from the first attempt of that retry.
+    After a manual retry, it counts from the first attempt of that retry. A parent counts from its
+    own start.
     """
+    if run.children is not None:
+        return _elapsed(run.children.start_time, run.end_time)
     if not run.attempts or (run.hand_retry_count and not run.attempt_count):
         return None
     first = max(_begins(run.attempts)) if run.hand_retry_count else 0

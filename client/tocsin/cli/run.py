@@ -165,7 +165,7 @@ def list_(
         [
             Column("RUN", lambda run: run.name),
             Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not differs),
-            Column("STATE", lambda run: run.state),
+            Column("STATE", lambda run: run.state + " (partial)" * bool(run.only)),
             Column(
                 "ATTEMPTS",
                 lambda run: "-" if run.children else f"{run.attempt_count}/{run.max_attempts}",

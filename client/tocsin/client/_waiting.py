@@ -202,5 +202,7 @@ def _ended_badly(runs: list[Run]) -> str:
     first = runs[0]
     error = next((a.error for a in reversed(first.attempts) if a.error is not None), None)
     why = render(str(error)) if error is not None else first.state_reason
+    if first.children is not None and first.children.error is not None:
+        why += f"\n{render(str(first.children.error))}"
     told = f"{first.name} ended as {first.state}" + (f": {why}" if why else "")
     return told if len(runs) == 1 else f"{len(runs)} runs did not succeed; {told}"

@@ -117,16 +117,22 @@ class Children:
     """How a parent's children have ended so far.
 
     Attributes:
-        count: The number of children. 0 for an `each_host` run that has not started.
+        count: The number of children. 0 for an `each_host` run that has yet to select its hosts.
         succeeded_count: Those that have succeeded, also before a retry.
         failed_count: Those that have failed.
         cancelled_count: Those that were cancelled, or skipped by the overlap policy.
+        failed: The first 10 parts or hosts that failed.
+        error: The error of the first of those whose run is still kept. A viewer gets only its kind.
+        start_time: When the parent started, or started again after a retry.
     """
 
     count: int
     succeeded_count: int
     failed_count: int
     cancelled_count: int
+    failed: tuple[str, ...] = field(default=(), compare=False)
+    error: AttemptError | None = field(default=None, compare=False)
+    start_time: datetime | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -169,6 +175,7 @@ class Run:
         host: For a child of an `each_host` job, its host.
         children: For a parent, how its children have ended so far. List them with the filter
             `parent=NAME`.
+        only: For a partial run, the parts or hosts that its trigger chose.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -221,6 +228,7 @@ class Run:
     part: Part | None = None
     host: str = ""
     children: Children | None = None
+    only: tuple[str, ...] = ()
     blocked_by: str = field(default="", compare=False)
     outdated: bool = field(default=False, compare=False)
 

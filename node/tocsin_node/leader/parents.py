@@ -172,7 +172,7 @@ class Parents(LeaderLoop):
             if run is None or family is None or state.moves.halts(name):
                 continue
             size = parents.step_size(state, run)
-            if size or not (run.cancel_requested or family.created == family.count):
+            if size or not (parents.is_ending(run) or family.created == family.count):
                 # The parent has work left, so check it again later, even if a limit blocks that
                 # work now.
                 self._stepping[name] = None

@@ -217,6 +217,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
 
 def _fan_out(proto: job_pb2.Job, stored: FanOut) -> None:
     proto.max_parallel, proto.tolerate = stored.max_parallel, stored.tolerate
+    proto.stop_on_failure = stored.stop_on_failure
     if stored.names:
         proto.parts.names.extend(stored.names)
     elif stored.count:
@@ -293,25 +294,34 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
     if stored.lease is not None:
         _attempt_under_way(proto.attempts.add(), stored.lease)
     if spec.fan_out is not None:
-        _family(proto, stored, spec.fan_out)
+        _family(proto, state, stored, spec.fan_out)
     return proto
 
 
-def _family(proto: run_pb2.Run, stored: Run, fan_out: FanOut) -> None:
+def _family(proto: run_pb2.Run, state: State, stored: Run, fan_out: FanOut) -> None:
+    proto.only.extend(stored.origin.only)
     if (child := stored.origin.child) is not None:
         proto.parent, proto.host = child.parent, child.host
         proto.part.name, proto.part.index = stored.part_name, stored.part_index
         proto.part.count = child.count
     elif (family := stored.stage.family) is None:
         proto.children.SetInParent()
-        proto.children.count = fan_out.count
+        proto.children.count = len(stored.origin.only) or fan_out.count
     else:
         proto.children.SetInParent()
-        proto.children.count, proto.children.succeeded_count = family.count, family.succeeded
+        count = children.size(family)
+        proto.children.count, proto.children.succeeded_count = count, family.succeeded
         proto.children.failed_count = family.failed
         proto.children.cancelled_count = family.cancelled
+        proto.children.failed.extend(family.failed_names)
+        put_time(proto.children.start_time, family.start_time_ms or None)
+        if (failure := children.first_failure(state, stored)) is not None:
+            failed, last = failure
+            proto.children.error.kind = last.error_kind or last.outcome.lower()
+            message = last.error_message and f"{failed.part_name}: {last.error_message}"
+            proto.children.error.message = excerpt(message, ERROR_CHARS_MAX)
         if stored.state is RunState.LEASED:
-            proto.progress = (family.succeeded + family.failed + family.cancelled) / family.count
+            proto.progress = (family.succeeded + family.failed + family.cancelled) / count
             proto.state_reason = proto.state_reason or children.summary(family)
 
 
