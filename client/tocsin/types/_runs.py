@@ -187,7 +187,7 @@ class Run:
         output_dropped: Its result or last error message was dropped to stay within
             `limits.total_outputs`.
         params: The final values of its job's parameters, as text. Empty for a viewer.
-        payload: What its handler receives. Only `get_run` sets it, and not for a viewer.
+        payload: What its handler receives. Only `get_run` and exports set it, not for a viewer.
     """
 
     name: str

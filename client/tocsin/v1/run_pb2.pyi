@@ -423,7 +423,7 @@ class Run(_message.Message):
     awaits_needs: _builtins.bool
     """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
     payload: _builtins.bytes
-    """The payload that its handler receives. Only GetRun with `with_payload` sets it, and not for a
+    """The payload that its handler receives. Exports and GetRun `with_payload` set it, but not for a
     viewer.
     """
     blocked_by: _builtins.str
