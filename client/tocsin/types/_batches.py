@@ -79,7 +79,7 @@ class Backfill:
         last_time: The latest nominal time that it would run. Set only if it was only counted.
         downstream: The downstream jobs that it reruns, in order. The counts include their runs.
         left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
-        failed_count: If it has downstream jobs, how many of its runs failed or were cancelled.
+        failed_count: Its failed or cancelled runs. Without downstream jobs, only stored ones count.
         notes: Why part of the requested range is left out. Only `backfill` sets it.
     """
 

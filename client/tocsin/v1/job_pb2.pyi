@@ -3236,7 +3236,7 @@ class Backfill(_message.Message):
     cancelled: _builtins.bool
     """It was cancelled before it completed."""
     failed_count: _builtins.int
-    """If it has downstream jobs, how many of all its runs have failed or were cancelled."""
+    """Its failed or cancelled runs. Without downstream jobs, only stored ones count."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive."""

@@ -14,11 +14,12 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command
-from tocsin_node.core.model import BulkOperation, Job, WideKind
+from tocsin_node.core.model import BulkOperation, Cause, Job, RunState, WideKind
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.store.state import State
 from tocsin_node.planning import downstream, graph
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.planning.needs import time_text
@@ -237,10 +238,26 @@ class Backfills(ServiceBase):
         unfinished = len({*rules.unfinished(state, job), *reruns.downstream_runs(state, id_)})
         parts = state.reruns[id_].jobs if id_ in state.reruns else ()
         proto = _proto(change, parts, unfinished=unfinished)
+        if not parts:
+            proto.failed_count = _stored_failures(state, change)
         for at in reversed(range(len(proto.downstream))):
             if not caller.sees(proto.downstream[at].job):
                 del proto.downstream[at]
         return proto
+
+
+def _stored_failures(state: State, change: BulkOperation) -> int:
+    """How many stored runs of a backfill without downstream jobs failed or were cancelled."""
+    order = Order.read(change.subject)
+    own = state.run_indexes.get(order.job)
+    ended = (state.runs[name] for name in ((*own.failed, *own.done) if own else ()))
+    return sum(
+        run.cause is Cause.BACKFILL
+        and run.state is not RunState.SUCCEEDED
+        and run.create_index >= change.id
+        and order.from_ms <= (run.nominal_time_ms or 0) <= order.to_ms
+        for run in ended
+    )
 
 
 def _proto(
