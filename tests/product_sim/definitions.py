@@ -11,6 +11,8 @@ from tests.scheduler_sim.workers import HANDLERS
 from tocsin.schedule import Cron
 from tocsin.types import After, Job, MisfirePolicy, Need, OverlapPolicy, Param, RetryPolicy
 
+DAY_MS = 86_400_000
+
 
 def seconds(count):
     return timedelta(seconds=count)
@@ -129,6 +131,9 @@ def needs(sim, job):
         )
         for name in _earlier(sim, job)
     ]
+    if sim.crosses_midnight and wanted:
+        # Only the previous day ends within a simulation.
+        wanted[0] = replace(wanted[0], match="day", offset=timedelta(days=-1))
     return {"needs": wanted, "needs_timeout": seconds(choice((3, 8)))}
 
 

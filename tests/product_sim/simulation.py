@@ -48,6 +48,9 @@ class Simulation(simulation.Simulation):
         for action in self.actions:
             features.update(rng.choice(getattr(action, "features", [()])))
         self.features = [name for name in definitions.FEATURES if name in features]
+        self.crosses_midnight = seed % 4 == 3 and "needs" in features
+        if self.crosses_midnight:
+            self.world.now = definitions.DAY_MS / 1_000 - 4
         chosen = rng.sample(site.JOBS, rng.choice((2, 3, 3, 4)))
         self.jobs = [name for name in site.JOBS if name in chosen]
         self.limits = limits or site.limits(rng)

@@ -5,7 +5,7 @@ from collections import Counter
 
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.requests import names_job
-from tests.product_sim.definitions import nominal_times, period_ms
+from tests.product_sim.definitions import DAY_MS, nominal_times, period_ms
 from tests.product_sim.model import ms
 
 TICKS_MAX = 3  # for which a run may wait with its needs met
@@ -21,10 +21,13 @@ def needed_times(life, times, need, upstream):
     periods = filter(None, map(period_ms, life.definitions))
     starts = {(first_ms - 1) // period * period for period in periods}
     starts.update(sorted(time for time in life.times if time < first_ms)[-1:])
+    if need.match == "day":
+        starts = {first_ms // DAY_MS * DAY_MS + ms(need.offset) - 1}
+        first_ms = last_ms = (last_ms // DAY_MS + 1) * DAY_MS + ms(need.offset) - 1
     scheduled = {*upstream.times, *upstream.undecided(last_ms)}
     # Times before the upstream job existed are not required, but they do fill a window.
     earlier = [
-        set(nominal_times(definition, first_ms - 9_000, upstream.first_mark_ms))
+        set(nominal_times(definition, first_ms - 9_000, min(last_ms, upstream.first_mark_ms)))
         for definition in (upstream.definitions[0], upstream.definition)
     ]
     repeated = {time for run in upstream.runs for time in run.times}
