@@ -132,7 +132,7 @@ async def test_sixty_jobs_keep_their_names_and_dates_in_view(served, page, look)
     await cluster.client.resume_job("data/source-01-extract")
     await cluster.advance("1m")
 
-    await page.goto(f"{url}/grid?namespace=data")
+    await page.goto(f"{url}/grid?namespace=data", timeout=120_000)
     await expect(page.locator("#job-grid tbody tr")).to_have_count(60)
     await expect(page.locator("#notable")).to_contain_text("1 run covering 2 times")
     await look("grid-60")

@@ -5,13 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from playwright.async_api import expect
 
-from tests.support.api import free_address
+from tests.support.dashboard import dashboard
 from tocsin import Cron, Job, Need, Permanent, Worker
-from tocsin.testing import Cluster
-from tocsin_node.runtime.alarms import Alarms
-from tocsin_node.web import backend
-from tocsin_node.web.serving import serving
-from tocsin_node.web.settings import Settings
 
 START = datetime(2025, 3, 1, 0, 30, tzinfo=UTC)
 HOURLY, DAILY = [Cron("0 * * * *")], [Cron("0 0 * * *")]
@@ -19,13 +14,9 @@ HOURLY, DAILY = [Cron("0 * * * *")], [Cron("0 0 * * *")]
 
 @pytest.fixture
 async def served(page, monkeypatch):
-    monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one
-    async with Cluster.embedded(now=START) as cluster:
-        monkeypatch.setattr(backend, "open_channel", lambda to, ca: cluster._embedded.wire.dial(to))
-        address = free_address()
-        async with serving(Settings(endpoints=cluster.client.nodes, listen=address)):
-            yield cluster, f"http://{address}"
-            await page.goto("about:blank")
+    async with dashboard(monkeypatch, START) as served:
+        yield served
+        await page.goto("about:blank")
 
 
 async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect, click):
