@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
-from tests.shards.move_sim import cluster
+from tests.shards.move_sim import cluster, faults
 from tests.shards.move_sim.simulation import Violation, play
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.moving import arrivals, departures
@@ -16,11 +16,22 @@ from tocsin_node.shards.moving.driver import Driver
 SEEDS_MAX = 500
 
 
-def _by(*checks, schema=SCHEMA):
+async def _with_late_announcements(sim):
+    """Random moves in which every announcement is also repeated later. That is otherwise rare."""
+
+    def on_step(step):
+        if step == "BeginDeparture" and sim.is_faulty:
+            faults.repeat(sim, 0, None)
+
+    sim.on_step = on_step
+    await sim.random_moves()
+
+
+def _by(*checks, schema=SCHEMA, script=None):
     def play_seed(seed):
         try:
             with mock.patch.object(cluster, "FOUNDING_SCHEMA", schema):
-                play(seed)
+                play(seed, script=script)
         except Violation as violation:
             if not any(check in str(violation) for check in checks):
                 raise RuntimeError("the mutant failed for another reason") from violation
@@ -50,7 +61,14 @@ MUTATIONS = (
         departures.begin,
         "last.epoch >= command.epoch",
         "last.epoch == command.epoch",
-        noticed_by=_by("every move ends", "one decision", "one owner", "no leftovers"),
+        noticed_by=_by(
+            "every move ends",
+            "every job fires again",
+            "one decision",
+            "one owner",
+            "no leftovers",
+            script=_with_late_announcements,
+        ),
     ),
     Mutation(
         "the target keeps its own log index",
