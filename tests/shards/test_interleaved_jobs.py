@@ -3,7 +3,9 @@
 from tests.support.shards import sharded
 from tocsin import Job
 from tocsin.shards import MoveState
+from tocsin_node.admission import RequestError
 from tocsin_node.core import command as c
+from tocsin_node.shards.routing import placing
 
 TEAMS = [f"team{n}" for n in range(20)]
 JOBS = [Job(name=f"{team}/job{n}", handler="h") for n in range(3) for team in TEAMS]
@@ -43,3 +45,21 @@ async def test_a_limit_rejects_only_the_jobs_beyond_it(tmp_path):
         results = await client.apply_jobs([*JOBS, Job(name="team3/more", handler="h")], check=False)
         assert [each.name for each in results if not each.ok] == ["team3/more"]
         assert len((await cluster.state(1)).jobs) == len(JOBS)
+
+
+async def test_a_lost_hand_over_of_many_namespaces_is_repeated_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(placing, "LOAD_TIMEOUT_S", 30)
+    async with sharded(tmp_path, 2) as cluster, cluster.client(timeout=60) as client:
+        peers, sizes = (await cluster.leader(0)).shards.peers, []
+        call = peers.call
+
+        async def lose_first(shard, procedure, request, **options):
+            if procedure is placing.ADOPT:
+                sizes.append(len(request))
+                if len(sizes) == 1:
+                    raise RequestError("SHARD_UNAVAILABLE", "it did not answer in time")
+            return await call(shard, procedure, request, **options)
+
+        monkeypatch.setattr(peers, "call", lose_first)
+        await client.apply_jobs(JOBS, check=True)
+        assert len(sizes) == 2 < sizes[0]

@@ -7,7 +7,6 @@ without naming another, and the caller's node then asks home, which repeats the 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -29,6 +28,7 @@ from tocsin_node.shards.procedures import Peers, Procedure, Procedures
 
 LOAD_TIMEOUT_S = 0.5  # a shard that is slower to answer gets no new namespace
 LOAD_FRESH_MS = 2_000
+REPEATED_MAX = 1_000  # placements from failed hand-overs that join the next one
 
 
 class Wish(msgspec.Struct, array_like=True):
@@ -61,6 +61,7 @@ class Placing:
         self._peers = peers
         self._loads: dict[int, float] = {}
         self._chosen: dict[str, int] = {}  # shard by namespace, since the loads were measured
+        self._unconfirmed: dict[int, set[str]] = defaultdict(set)  # namespaces, by shard
         self._measured_ms = -math.inf
         self._measuring = asyncio.Lock()
         procedures.add(PLACE, self._place)
@@ -95,8 +96,14 @@ class Placing:
         return await self.find(namespaces)
 
     async def _hand_over(self, shard: int, placements: list[Placement]) -> None:
-        with contextlib.suppress(RequestError):  # the caller's own call to that shard reports it
-            await self._peers.call(shard, ADOPT, placements, timeout_s=LOAD_TIMEOUT_S)
+        """Also repeats earlier hand-overs that failed, because a batch reports only one of them."""
+        directory, unconfirmed = self._replica.state.sharding.directory, self._unconfirmed[shard]
+        earlier = [unconfirmed.pop() for _ in range(min(len(unconfirmed), REPEATED_MAX))]
+        sent = placements + [p for p in map(directory.get, earlier) if p and p.shard == shard]
+        try:
+            await self._peers.call(shard, ADOPT, sent, timeout_s=LOAD_TIMEOUT_S)
+        except RequestError:  # the caller's own call to that shard reports it
+            unconfirmed.update(each.namespace for each in sent)
 
     async def _place(self, wishes: list[Wish]) -> dict[str, int]:
         namespaces = [wish.namespace for wish in wishes]
