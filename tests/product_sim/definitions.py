@@ -152,7 +152,11 @@ def each_host(sim, job):
 
 
 def _shared_by_children(sim):
-    return {"max_parallel": sim.rng.choice((0, 0, 1)), "tolerate": sim.rng.choice((0, 0, 0, 1))}
+    return {
+        "max_parallel": sim.rng.choice((0, 0, 1)),
+        "tolerate": sim.rng.choice((0, 0, 0, 1)),
+        "stop_on_failure": sim.rng.random() < 0.35,
+    }
 
 
 def other_queue(sim, job):
