@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import gc
+import sys
 import time
 from collections.abc import Awaitable
 from typing import Any
@@ -31,6 +32,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     async with cluster.client() as client:
         await _shards.grow_to(cluster, client, options.shards if is_sharded else 1)
         found = await _timed(cluster, "store", _load.store(client, jobs))
+        found["shares"] = [round(s.job_count / len(jobs), 3) for s in await client.list_shards()]
         await client.trigger_many([job.name for job in jobs])
         listed: set[str] = set()
         found |= await _timed(cluster, "list", _list_runs(client, listed))
@@ -46,6 +48,7 @@ async def _timed(cluster: Cluster, name: str, work: Awaitable[object]) -> dict[s
     await work
     wall_s, cpu_s = time.monotonic() - began_s, time.process_time() - own_s
     cpu_s += sum(_cluster.used_s(nodes, cluster.cpu_s()).values())
+    print(f"{name}: {wall_s:.1f} s, {cpu_s:.1f} s of CPU", file=sys.stderr)
     return {f"{name}_s": round(wall_s, 2), f"{name}_cpu_s": round(cpu_s, 2)}
 
 
@@ -62,7 +65,7 @@ async def _move(cluster: Cluster, client: AsyncClient, jobs: list[Job]) -> dict[
 
     async def move() -> None:
         started = await client.move_namespaces([MOVED], to=target)
-        ended = await client.wait_for_move(started, timeout=_cluster.PATIENCE_S)
+        ended = await client.wait_for_move(started, timeout=_cluster.PATIENCE_S + len(jobs) / 500)
         if ended.state is not MoveState.DONE:
             raise RuntimeError(f"the move failed: {ended.detail}")
 
