@@ -27,7 +27,7 @@ EXIT_CODES = {
     6: "Permission denied.",
     8: "The cluster is degraded.",
     9: "`tocsin job diff` found changes.",
-    10: "The awaited run failed.",
+    10: "The awaited run failed, or a repair left times that have not succeeded.",
     11: "The awaited run was cancelled.",
     12: "The wait timed out.",
     130: "Interrupted by Ctrl-C.",
