@@ -22,6 +22,7 @@ from tests.scheduler_sim.simulation import RECOVER_WITHIN, Violation
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.client import AsyncClient
 from tocsin.errors import ApiError, AttemptFailed
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.rules import holds
 from tocsin_node.schedule import ZoneDatabase
 from tocsin_node.schedule.zone import packaged_rules
@@ -203,6 +204,8 @@ class Play(simulation.Simulation):
         admin = self._client(site.ROOT_TOKEN if self.is_secured else "")
         self._clients = dict.fromkeys(("admin", *story.TEAMS), admin)
         self.operator = Operator(self, admin, random.Random(f"{self.seed} operator"), story.TEAMS)
+        home = self.cluster.home.leader.group.replica
+        self.run_until(lambda: home.state.schema == SCHEMA)  # hosts can only join then
         self._do(self._onboard())
 
     def random_steps(self):

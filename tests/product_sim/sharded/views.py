@@ -15,6 +15,9 @@ TOKENS = {
     *("uid", "etag", "revision", "job_version", "log_index", "fencing_token", "highest_token"),
     *("idempotency_key", "id", "sequence", "token_id", "sha256", "secret", "worker_id"),
 }
+# Of the runs that end together, any can be the last.
+RACES = {"last_run", "last_run_state"}
+_LEFT_OUT = TOKENS | RACES
 _VARYING = (
     (re.compile(r"(/after-[\w~-]+)[.\w~-]*"), r"\1"),  # the upstream job's uid
     (re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z"), "TIME"),
@@ -26,7 +29,7 @@ def view(value):
     if dataclasses.is_dataclass(value):
         value = {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
     if isinstance(value, Mapping):
-        return {key: _field(key, each) for key, each in value.items() if key not in TOKENS}
+        return {key: _field(key, each) for key, each in value.items() if key not in _LEFT_OUT}
     if isinstance(value, list | tuple | set | frozenset):
         return sorted(map(view, value), key=repr)
     if isinstance(value, str):
