@@ -1,5 +1,7 @@
 """A fan-out job's pages: its children's error, its duration, its workers and a partial run."""
 
+from datetime import timedelta
+
 from playwright.async_api import expect
 
 from tests.browser.test_pipelines import DAILY, served  # noqa: F401 - a fixture
@@ -21,8 +23,9 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
     await cluster.client.apply_job(
         Job(name="logs", handler="step", schedules=DAILY, each_host=True)
     )
-    await cluster.client.apply_job(Job(name="sum", handler="step", schedules=DAILY, needs=["logs"]))
-    await cluster.client.apply_job(Job(name="mail", handler="step", schedules=DAILY, needs=["sum"]))
+    daily = {"handler": "step", "schedules": DAILY, "needs_timeout": timedelta(days=3)}
+    await cluster.client.apply_job(Job(name="sum", needs=["logs"], **daily))
+    await cluster.client.apply_job(Job(name="mail", needs=["sum"], **daily))
     await cluster.advance("2d")
 
     await page.goto(url)
@@ -55,7 +58,7 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
     await page.wait_for_load_state()
     await page.get_by_label("Only these hosts").fill("web9")
     await click("Trigger")
-    await expect(page.get_by_role("alert")).to_contain_text("web9")
+    await expect(page.locator("#trigger-problem")).to_contain_text("web9")
     await page.get_by_label("Only these hosts").fill(" web2 ")
     await click("Trigger")
     await expect(page.locator("h1")).to_contain_text("Partial")

@@ -13,6 +13,7 @@ from tocsin_node.service import newer_fields
 # Fields that an older leader may ignore, by the reason.
 EXEMPT = {
     "output only": """
+        Stall.blocked_by
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
         Token.reinstate_until_time Job.catchup_run_count Job.warnings
