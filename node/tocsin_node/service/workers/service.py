@@ -162,7 +162,7 @@ class WorkerService:
         return frame
 
 
-def _proto_worker(worker: WorkerInfo, each_host_queues: Container[str]) -> worker_pb2.Worker:
+def _proto_worker(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> worker_pb2.Worker:
     proto = worker_pb2.Worker(
         worker_id=worker.worker_id,
         instance_id=worker.instance_id,
