@@ -10,10 +10,12 @@ PROCESSES = $(or $(JOBS),$(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1
 SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it in two.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
+CLIENT_SUITE := $(addprefix tests/,apps cli client crontab imports inputs supervisor testing tracing worker workers)
+NEWEST_PYTHON := 3.15.0
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-slow test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-slow test-newest test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs docs-site check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
@@ -32,6 +34,9 @@ test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' 
 
 test-slow: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(ARGS)
+
+test-newest: .tools/newest/.installed ## run the quick tests of the client and workers on the newest Python; needs micromamba
+	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/run
 	rm -rf build/hosts .tools/hosts
@@ -192,6 +197,14 @@ clean: ## remove what make made: environments, caches, build output
 .tools/kubernetes/.installed: tests/kubernetes/programs.lock
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge --file $<
+	@touch $@
+
+.tools/newest/.installed: requirements.lock pyproject.toml
+	rm -rf $(@D)
+	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge python=$(NEWEST_PYTHON) pip
+	$(@D)/bin/python $(PIP_INSTALL) -r requirements.lock
+	$(@D)/bin/python $(PIP_INSTALL) --no-build-isolation --editable .
+	$(@D)/bin/python -m compileall -q client node
 	@touch $@
 
 # What the benchmarks compare with; what cannot be installed is told as missing.

@@ -6,6 +6,7 @@ import os
 import sqlite3
 import stat
 import threading
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -38,8 +39,11 @@ def test_an_unknown_row_count_is_not_success():
 def test_names_cannot_be_anything_else(name: str) -> None:
     with pytest.raises(ValueError, match="not a valid unquoted"):
         SqlFence(name)
-    with pytest.raises(ValueError, match="not a valid unquoted"):
-        FENCE.update(sqlite3.connect(":memory:"), 1, where={name: 1}, set={"body": "x"})
+    with (
+        closing(sqlite3.connect(":memory:")) as db,
+        pytest.raises(ValueError, match="not a valid unquoted"),
+    ):
+        FENCE.update(db, 1, where={name: 1}, set={"body": "x"})
 
 
 @pytest.mark.parametrize(
