@@ -103,9 +103,12 @@ class Reader:
         return Wanted(name, shape, written, payload, etag, size_bytes)
 
     def read_columns(
-        self, columns: job_pb2.ApplyJobsRequest.Columns
+        self, columns: job_pb2.ApplyJobsRequest.Columns, only: Collection[str] | None = None
     ) -> Iterator[Wanted | RequestError]:
         """Like `read`, for a columnar request. Yields each definition or its error.
+
+        Args:
+            only: skip the jobs that are not in these namespaces.
 
         Raises:
             RequestError: the columns are inconsistent.
@@ -132,6 +135,8 @@ class Reader:
         for number, (name, place, payload) in enumerate(each):
             shape, definition = shapes[place], written[place]
             full = admission.full_name(name)
+            if only is not None and namespace_of(full) not in only:
+                continue
             if shape is not None and full and len(payload) <= self._payload_bytes_max:
                 size_bytes = len(full) + len(definition) + len(payload)
                 yield Wanted(full, shape, definition, payload, 0, size_bytes)

@@ -67,7 +67,8 @@ class FirstWrites:
             return []
         wishes: dict[str, Wish] = {}
         time_slice = TimeSlice(self._replica.clock)
-        read = map(self._read, jobs) if jobs else self._reader.read_columns(request.columns)
+        own = (job for job in jobs if namespace_of(admission.full_name(job.name)) in new)
+        read = map(self._read, own) if jobs else self._reader.read_columns(request.columns, new)
         with contextlib.suppress(RequestError):  # the columns do not match, and home reports that
             for one in read:
                 if isinstance(one, Wanted) and self._may_create(one, new, context):
