@@ -33,7 +33,9 @@ class Timers:
 
     def add(self, record: Timed) -> None:
         if record.until_ms:
-            self._heap.push(_item(record), 2 * sum(map(len, self._tables)) + STALE_MIN)
+            pauses, deadlines, gates = self._tables
+            stored = len(pauses) + len(deadlines) + len(gates)
+            self._heap.push(_item(record), 2 * stored + STALE_MIN)
 
     def next_ms(self) -> int | None:
         """The earliest time at which a record may end (UTC milliseconds); None if none will."""
