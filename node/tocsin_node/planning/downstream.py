@@ -56,7 +56,9 @@ def plan_rerun(
         affected[name] = sorted(found)
         # A run that still waits will see the new upstream results by itself.
         for run in rules.waiting_runs(state, name):
-            if not run.origin.rerun and run.covers_count == 1:
+            owner = state.reruns.get(run.origin.rerun)
+            follows_ledger = owner.is_repair if owner else not run.origin.rerun
+            if follows_ledger and run.covers_count == 1:
                 found.discard(run.nominal_time_ms or 0)
         if found:
             total += len(found)
