@@ -20,6 +20,7 @@ class History:
         self.runs = {}  # those that have not been evicted, by name
         self.lives = []
         self.requests = []  # that have no answer yet
+        self.repairs = []  # every request for one
         self.starts = []  # calls of handlers
         self._lives = {}  # the newest of each name
         self._grants = {}

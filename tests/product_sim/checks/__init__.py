@@ -11,6 +11,7 @@ from tests.product_sim.checks.fan_out import PartialRuns, Stops
 from tests.product_sim.checks.ledger import Ledger
 from tests.product_sim.checks.needs import Needs
 from tests.product_sim.checks.progress import Progress
+from tests.product_sim.checks.repairs import Repairs
 from tests.product_sim.checks.requests import JobChanges, Refusals, Reschedules, Retries, Triggers
 from tests.product_sim.checks.schedules import Schedules
 from tests.product_sim.checks.sharing import Sharing
@@ -19,5 +20,5 @@ from tests.product_sim.checks.teams import Privacy
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
-    *(PartialRuns, Stops),
+    *(PartialRuns, Stops, Repairs),
 )

@@ -2,6 +2,7 @@
 
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.needs import needed_times
+from tests.product_sim.checks.repairs import repair_of
 from tests.product_sim.definitions import nominal_times
 from tests.product_sim.model import ms
 
@@ -58,10 +59,13 @@ class Backfills(Check):
 
     def backfilled(self, run):
         (time_ms,), life = run.times, run.life
-        run.request = request = next((r for r in reversed(self._requests) if _makes(r, run)), None)
+        request = next((r for r in reversed(self._requests) if _makes(r, run)), None)
+        run.request = request = request or repair_of(self.history, run)
         assert request, f"nobody backfilled {run}"
         assert request.user.may_use(run.name), f"{request.user.name} has backfilled {run}"
-        if run.is_again:
+        if run.is_again and request.method == "repair":
+            assert "~repair-" in run.name, f"nobody backfilled {run}"
+        elif run.is_again:
             assert (request, life, time_ms) not in self._made, f"{run} was created twice"
             self._made.add((request, life, time_ms))
         else:

@@ -3,6 +3,7 @@
 from collections import Counter
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.repairs import repair_of
 from tocsin.errors import NotAllowed
 
 
@@ -134,7 +135,8 @@ class Retries(Check):
                 if len(self.history.requests) == 1:  # otherwise it may have been another request
                     self._done.add((request, run.name))
                 return
-        raise AssertionError(f"nobody retried {run} with {run.definition.description}")
+        is_repaired = repair_of(self.history, run) and run.definition is run.life.definition
+        assert is_repaired, f"nobody retried {run} with {run.definition.description}"
 
     def answered(self, request):
         if request.method == "retry_runs" and request.reply and not request.ignore_needs:
@@ -169,5 +171,7 @@ class Refusals(Check):
         error = request.error
         if isinstance(error, NotAllowed):
             assert request.user.name != "admin", f"the admin was refused: {error}"
+        elif request.method == "repair" and error is not None and error.field == "name":
+            assert "no scheduled times" in error.message, f"repair: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):
             assert error.reason in self.REASONS, f"{request.method}: {error.reason}: {error}"

@@ -1,0 +1,68 @@
+"""pipelines.md, "Repair it": a repair runs each unsuccessful time, and only what it promises."""
+
+from tests.product_sim.checks.check import Check
+from tests.product_sim.model import ms
+
+
+def repair_of(history, run):
+    """The newest repair that may have started or restarted a run."""
+    found = (each for each in reversed(history.repairs) if each.user.may_use(run.name))
+    return next(found, None) if not run.parent and run.cause != "TRIGGER" else None
+
+
+class Repairs(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._owed = {}  # by request and life: the unsuccessful times that it has yet to run
+
+    def sent(self, request):
+        if request.method != "repair":
+            return
+        request.again = request.downstream = False  # its runs follow the ledger, like plain ones
+        self.history.repairs.append(request)
+        life = self.history.jobs.get(request.name)
+        if life is not None and life.definition.schedules:
+            times = (time for time in life.times if time >= ms(request.from_time))
+            lacking = (None, "FAILED", "CANCELLED")
+            self._owed[request, life] = {time for time in times if life.result_at(time) in lacking}
+
+    def backfilled(self, run):
+        if self.history.repairs and run.is_again and not run.definition.needs:
+            others = (each for each in run.life.runs if each is not run and not each.parent)
+            is_busy = any(
+                run.times[0] in each.times and not each.shown.end_index for each in others
+            )
+            has_succeeded = run.life.results.get(run.times[0]) == "SUCCEEDED"
+            is_edited = len(run.life.definitions) > 1
+            assert is_busy or is_edited or not has_succeeded, f"{run} repeats a success"
+        self._started(run)
+
+    def retried(self, run, before, previous_definition):
+        self._started(run)
+
+    def _started(self, run):
+        for (_, life), times in self._owed.items():
+            if life is run.life:
+                times -= set(run.times)
+
+    def defined(self, life):
+        """A job without a schedule has no times to repair."""
+        if not life.definition.schedules:
+            self._forget(lambda request, owner: owner is life)
+
+    def deleted(self, life):
+        self._forget(lambda request, owner: owner is life)
+
+    def answered(self, request):
+        if request.method == "repair" and request.error:
+            self._forget(lambda other, owner: other is request)
+
+    def _forget(self, is_gone):
+        self._owed = {key: times for key, times in self._owed.items() if not is_gone(*key)}
+
+    def awaited(self):
+        return [
+            f"{request.request_id} has not repaired {life.name} for {sorted(times)}"
+            for (request, life), times in self._owed.items()
+            if times
+        ]
