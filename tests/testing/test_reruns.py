@@ -156,8 +156,9 @@ async def test_a_wait_reason_names_only_needed_jobs_of_another_namespace(p):
     p.broken.add("hidden 01 01:00")
     await p.to("01 01:10")
     (own,), (other,) = await p.cluster.runs("blue/load"), await p.cluster.runs("red/load")
-    assert own.state_reason.endswith("run retry blue/hidden/20270301T010000Z --downstream")
-    assert other.state_reason.endswith("run retry blue/feed/20270301T010000Z")
+    assert "run: tocsin job repair blue/hidden --from 2027-03-01T01:00:00Z" in own.state_reason
+    assert "run: tocsin job repair blue/feed --from 2027-03-01T01:00:00Z" in other.state_reason
+    assert "hidden" not in other.state_reason
 
 
 async def test_a_renamed_parameter_does_not_replace_a_given_value_with_its_default(purge):
