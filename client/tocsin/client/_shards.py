@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from tocsin import _convert
 from tocsin.client._base import ServiceCalls
-from tocsin.errors import DeadlineExceeded, NotFound, Unavailable, WaitTimeout
+from tocsin.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    NotAllowed,
+    NotFound,
+    Unavailable,
+    WaitTimeout,
+)
 from tocsin.shards import Move, MoveState, Shard, ShardState
 from tocsin.v1 import shard_pb2
 
@@ -53,17 +61,39 @@ class ShardCalls(ServiceCalls):
         """
         await self._require_schema(_SCHEMA, "shards")
         request = shard_pb2.AddShardRequest(port_offset=port_offset)
+        # A retry names the shard, so that it adds no second one if only the response was lost.
+        ids = iter((0, await self._next_shard_id()))
+
+        def each_try(stubs: Any) -> Any:
+            request.id = request.id or next(ids, 0)
+            return stubs.shards.AddShard
+
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + wait_s
+        deadline_s, is_recorded = loop.time() + wait_s, False
         while True:
             # The first shard restarts each node, and a sole node answers nothing meanwhile.
-            within = max(self.timeout, deadline_s - loop.time()) if request.id else self.timeout
-            added = await self._pool.call(lambda s: s.shards.AddShard, request, within=within)
+            within = max(self.timeout, deadline_s - loop.time()) if is_recorded else self.timeout
+            try:
+                added = await self._pool.call(each_try, request, within=within)
+            except FailedPrecondition as error:
+                if is_recorded or f"shard {request.id} was removed" not in error.message:
+                    raise
+                request.id += 1  # removed shards are not listed, and keep their IDs
+                continue
             shard = _convert.read(Shard, added.shard)
             if shard.state is not ShardState.FOUNDING or loop.time() >= deadline_s:
                 return shard
-            request.id = shard.id
+            request.id, is_recorded = shard.id, True
             await asyncio.sleep(POLL_S)
+
+    async def _next_shard_id(self) -> int:
+        """The ID of the founding shard, or else the lowest that a new one can get."""
+        try:
+            shards = await self.list_shards()
+        except NotAllowed:
+            return 0  # AddShard reports the role that it needs
+        founding = (shard.id for shard in shards if shard.state is ShardState.FOUNDING)
+        return next(founding, shards[-1].id + 1)
 
     async def remove_shard(self, shard_id: int) -> None:
         """Removes a shard that owns no namespace, and stops its processes.

@@ -1,0 +1,40 @@
+"""Faults that random seeds with shards have found, as fixed steps under the same checks."""
+
+from unittest import mock
+
+import pytest
+
+from tests.product_sim.sharded.busy import play
+from tests.scheduler_sim.network import Connection
+
+
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_a_lost_response_does_not_add_a_second_shard(was_removed):
+    async def add(sim, _):
+        client, serve, lost = sim.users["admin"].client, Connection.serve_unary, []
+
+        def note_first_call(connection, method, *call):
+            if method.endswith("/AddShard") and not lost:
+                lost.append(connection)
+            serve(connection, method, *call)
+
+        def respond(connection, response):
+            if isinstance(response, Exception) and connection in lost:
+                lost.clear()
+            if connection in lost:
+                sim.later(2, connection.reset)
+            else:
+                connection.down.send(connection.responses.put_nowait, response)
+
+        if was_removed:
+            await client.remove_shard((await client.add_shard(port_offset=100)).id)
+        with mock.patch.multiple(Connection, serve_unary=note_first_call, _respond=respond):
+            added = await client.add_shard(port_offset=200)
+        assert lost
+        assert [shard.id for shard in await client.list_shards()] == [0, added.id]
+        assert added.id == 1 + was_removed
+        done.append(True)
+
+    done = []
+    play(0, script=lambda sim: sim.do(add), limits={"pending_runs": 1_000})
+    assert done, "a call was refused"
