@@ -236,12 +236,13 @@ class JobStates:
         yield from self._read_reruns(first_ms, last_ms, runs, backfilled)
         exceptions = {*own, *runs, *backfilled, *map(nominal_ms, covers)}
         for count, time_ms in enumerate(ms for ms in exceptions if first_ms <= ms <= last_ms):
-            run = runs.get(time_ms)
+            last = runs.get(time_ms)
             if time_ms in backfilled:
                 self._singles.append(TimeState(time_ms, backfilled[time_ms].name.lower()))
             else:
-                self._singles.append(self._single(reader, time_ms, run, time_ms in own, covers))
-            if time_ms in backfilled or (run and "~" in run.name and not ledger.range_at(time_ms)):
+                self._singles.append(self._single(reader, time_ms, last, time_ms in own, covers))
+            is_again = last is not None and "~" in last.name
+            if time_ms in backfilled or (is_again and not ledger.range_at(time_ms)):
                 self._off_ledger.add(time_ms)
             if count % TIMES_PER_STEP == 0:
                 yield
