@@ -178,7 +178,7 @@ async def advance_fence(sim, rng):
 
 async def grant_prefix(sim, rng):
     holders = rng.sample(TEAMS, rng.choice((1, 1, 2)))
-    await sim.write("admin", "apply_access", policy(holders), merge=True)
+    await sim.write("admin", "apply_access", policy(holders))
     await look_at_fences(sim)
 
 
@@ -217,7 +217,7 @@ async def change_role(sim, rng):
     roles = [
         f"{rng.choice(('viewer', 'editor', 'editor'))}:{each}" for each in rng.sample(TEAMS, 2)
     ]
-    await sim.write("admin", "apply_access", AccessPolicy([Principal(team, roles)]), merge=True)
+    await sim.write("admin", "apply_access", AccessPolicy([Principal(team, roles)]))
     await sim.call(team, "list_jobs")
 
 
