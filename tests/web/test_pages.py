@@ -25,6 +25,7 @@ LISTS = (
     "/runs",
     "/runs?q=Broken+REPORT",
     "/forecast",
+    "/grid",
     "/queues",
     "/usage",
     "/cluster",
@@ -78,7 +79,8 @@ async def test_a_team_sees_nothing_of_another(web):
     log = "/v1/logs?run=blue/report/manual-1"
     for path in (job, run, log, f"{job}/edit", f"{job}/backfill", "/?namespace=blue", "/access"):
         await text_of(web, path, status=403, token=token)
-    await text_of(web, "/usage?namespace=blue", status=403, token=token)
+    for path in ("/usage?namespace=blue", "/grid?namespace=blue", "/grid?job=blue/report"):
+        await text_of(web, path, status=403, token=token)
     review = await text_of(web, "/editor/review", FORM | {"job": "blue/report"}, token=token)
     assert "editor:blue" in review
 
@@ -149,8 +151,8 @@ async def test_a_subscription_shows_its_options_and_why_it_is_blocked(web):
 
 
 async def test_runs_are_listed_by_a_node_that_cannot_filter_deliveries(web, monkeypatch):
-    def old(text, faults):
-        return run_filter(text.replace("delivery=", "unknown="), faults)
+    def old(text, faults, **options):
+        return run_filter(text.replace("delivery=", "unknown="), faults, **options)
 
     monkeypatch.setattr(runs, "run_filter", old)
     assert "red/report" in await text_of(web, "/runs")
@@ -184,6 +186,9 @@ async def test_bad_parameters_are_no_server_errors(web):
     ):
         for query in (f"{key}={value}" for key in keys for value in values):
             assert (await web.http(f"{path}?{query}", headers=zone)).status < 500, (path, query)
+    for key in ("job", "by", "page", "from", "to", "until"):
+        for query in (f"namespace=red&repair=plan&{key}={value}" for value in values):
+            assert (await web.http(f"/grid?{query}", headers=zone)).status < 500, query
     for zone in ("..%2Fx", "Europe", "%00", "x" * 500):
         await text_of(web, "/", headers={"Cookie": f"tocsin_zone={zone}"})
     for more in ("[", "- a", "job: b", "priority: " + "9" * 30, "job: a\nhandler: h\n---"):
@@ -233,7 +238,7 @@ async def test_the_preview_uses_the_calendars_of_the_jobs_namespace(web):
 def test_an_untouched_form_changes_nothing(fields):
     document = document_of(Job(**{"name": "a/b", "handler": "h", **fields}))
     submitted = {key: value.replace("\r\n", "\n") for key, value in form_of(document).items()}
-    assert document_of(job_of(submitted)) == document
+    assert document_of(job_of(submitted)[0]) == document
 
 
 async def test_without_a_quorum_data_is_marked_stale_and_then_withheld(tmp_path, monkeypatch):
