@@ -210,6 +210,13 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
 
         # Every job needs the first one, directly or not.
         end, good_before = cluster.now, dict(history.good)
+        # A further run of a time that was asked for earlier, and has not succeeded, is still owed.
+        owed = Counter(
+            (job, run.nominal_time)
+            for job in history.jobs
+            for run in await cluster.runs(job)
+            if "~" in run.name and run.state.name != "SUCCEEDED"
+        )
         history.calls.clear()
         await client.repair("j0", start, end)
         if history.rng.random() < 0.3:
@@ -221,9 +228,9 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
         ]
         assert [each for each in wanted if not history.good.get(each)] == []
         calls = Counter(history.calls)
-        assert [each for each in calls if calls[each] > 1] == []
+        assert [each for each in calls if calls[each] > 1 + owed[each]] == []
         for job, at in calls:  # A good output is made again only if one of its inputs was.
-            if good_before.get((job, at)):
+            if good_before.get((job, at)) and not owed[job, at]:
                 assert any(each in calls for each in history.inputs(job, at)), (job, at)
 
         history.calls.clear()
