@@ -6,7 +6,7 @@ stored, under its request id. `runs.concerns` tells from a run itself whether it
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 _OPEN, _DONE = "sweeping", "swept"
@@ -20,7 +20,8 @@ class Sweep:
     matched_count: int = 0
     changed_count: int = 0
     done: bool = False
-    is_copy: bool = False  # the record came with a move, and counts another shard's work
+    # The record came with a move, and counts another shard's work.
+    is_copy: bool = field(default=False, repr=False)
 
     @classmethod
     def read(cls, text: str) -> Self:

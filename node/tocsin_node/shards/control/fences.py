@@ -65,8 +65,8 @@ class SharedFences:
             shard = fence_ties.located(self._replica.state, user) or HOME
             own = fence_ties.located(self._replica.state, holder)
             if own is None and not validate_only:
-                placing = PlaceNamespace(holder, shard)
-                own = (await self._replica.execute(placing, timeout=timeout_s)).value.shard
+                await self._replica.execute(PlaceNamespace(holder, shard), timeout=timeout_s)
+                own = fence_ties.located(self._replica.state, holder)
             if own not in (None, shard):
                 problem = (
                     f"fence {resource}, last advanced by {user}, is in shard {shard}, but {holder} "

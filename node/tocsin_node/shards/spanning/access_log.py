@@ -83,7 +83,7 @@ class ShardLog:
                 )
                 response = ListAccessEventsResponse(
                     events=fitting(events, request.page_size or 100)
-                )  # type: ignore[arg-type]
+                )
         return response, None
 
     async def _renumber(
