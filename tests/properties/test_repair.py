@@ -212,9 +212,8 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
         end, good_before = cluster.now, dict(history.good)
         # A further run of a time that was asked for earlier, and has not succeeded, is still owed.
         owed = Counter(
-            (job, run.nominal_time)
-            for job in history.jobs
-            for run in await cluster.runs(job)
+            (run.name.split("/")[1], run.nominal_time)
+            for run in await cluster.runs("default/")
             if "~" in run.name and run.state.name != "SUCCEEDED"
         )
         history.calls.clear()
