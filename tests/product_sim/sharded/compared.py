@@ -303,6 +303,8 @@ def _tzdata(number):
 
 def _without_progress(reply):
     """A reply may be made before or after the work that the request starts."""
+    if hasattr(reply, "refused"):
+        return {"runs": [run.name for run in reply], "refused": reply.refused}
     if hasattr(reply, "attempts"):
         return reply.name
     if hasattr(reply, "unfinished_count"):
