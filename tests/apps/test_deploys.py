@@ -41,8 +41,9 @@ async def test_a_sync_names_the_runs_that_lack_an_argument_and_the_advice_saves_
         return [order_id, channel]
 
     worker, _ = declaring(remind, args={"channel": "mail"})
-    for dry_run in (True, False, False):
-        (warning,) = worker.sync(client, dry_run=dry_run).warnings
+    for dry_run, is_edit in (True, True), (False, True), (False, False):
+        *of_edit, warning = worker.sync(client, dry_run=dry_run).warnings
+        assert ["keeps an earlier definition" in each for each in of_edit] == [True] * is_edit
         assert "1 waiting run (manual-order-0): missing a required argument: 'channel'" in warning
     for command in warning.rpartition(": ")[2].replace("RUN", run.name).split(" && "):
         assert tocsin(client, command.removeprefix("tocsin ")).exit_code == 0

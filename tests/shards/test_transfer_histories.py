@@ -201,7 +201,7 @@ def test_calendars_and_their_versions_continue_on_another_shard(seed):
 @pytest.mark.parametrize("seed", SEEDS[:4])
 def test_needs_and_backfills_continue_on_another_shard(seed):
     print("seed", seed)
-    world = test_needs.World(seed)
+    world = test_needs.World(seed, by_day=seed % 2 == 1)
     others = world.edit, world.pause_or_resume, world.repair, world.trigger
     for step in range(1, 100):
         world.rng.choice([*[world.tick, world.work] * 6, *others])()
