@@ -185,7 +185,8 @@ class World:
         first_ms, until_ms = run.covers_from_ms, run.covers_to_ms + need.offset_ms
         earlier = [ms for ms in self.times[DOWN] if ms < first_ms]
         earlier = earlier or list(self.table(DOWN).between(first_ms - 200 * HOUR, first_ms - 1))
-        after_ms = earlier[-1] + need.offset_ms if earlier else until_ms
+        (schedule,) = self.m.state.jobs[DOWN].template.schedules
+        after_ms = (earlier[-1] if earlier else first_ms - schedule.every_ms) + need.offset_ms
         if need.same_day:
             after_ms, until_ms = self.days(need, earlier[-1:], first_ms, run.covers_to_ms)
         undecided = list(self.table(UP).between(up.mark_time_ms, until_ms))

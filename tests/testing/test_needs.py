@@ -274,3 +274,24 @@ async def test_the_repair_of_an_unmet_upstream_run_names_the_run_that_failed_fir
         "run: tocsin job repair default/a --from 2027-03-02T00:00:00Z --to 2027-03-02T00:00:00Z"
     )
     assert (await p.reason("d/20270302T000000Z")).endswith(repair)
+
+
+@pytest.mark.parametrize(
+    "schedule",
+    [
+        Every(timedelta(hours=4)),
+        Every(timedelta(hours=4), start_time=day(1, 4)),
+        Cron("0 */4 * * *", start_time=day(1, 1)),
+    ],
+)
+async def test_the_first_run_of_a_schedule_needs_a_whole_period(p, schedule):
+    await p.job("ingest", "0 * * * *")
+    await p.job("report", schedule, "ingest")
+    p.broken.add("ingest 01 02:00")
+    await p.to("01 04:45")
+    (run,) = await p.cluster.runs("report")
+    assert "3 of 4 done; default/ingest at 2027-03-01T02:00:00Z failed" in run.state_reason
+    p.broken.clear()
+    await p.client.repair("report", day(1, 4))
+    await p.cluster.advance(5)
+    assert len(p.of("report")) == 1

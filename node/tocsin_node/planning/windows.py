@@ -97,9 +97,20 @@ def window(
         start_ms = _day_start_ms(spec, first_ms or time_ms, need.offset_ms // DAY_MS) - SECOND_MS
         previous_end_ms = start_ms if after_ms is None else shifted_ms(spec, need, after_ms)
         return min(start_ms, previous_end_ms), until_ms
+    if after_ms is None:
+        after_ms = _before_start_ms(spec, first_ms or time_ms)
     if after_ms is None or need.only_last:
         return until_ms, until_ms
     return min(shifted_ms(spec, need, after_ms), until_ms), until_ms
+
+
+def _before_start_ms(spec: JobSpec, first_ms: int) -> int | None:
+    """The time that would precede a job's first one if its schedules had started earlier."""
+    crons = [replace(each, start_time_ms=None) for each in spec.schedules if each.cron]
+    table = Timetable.build(crons, anchor_time_ms=EARLIEST_MS)
+    times = [first_ms - each.every_ms for each in spec.schedules if each.every_ms]
+    by_cron_ms = table.latest_at_or_before(first_ms - 1, max(EARLIEST_MS, first_ms - LOOK_BACK_MS))
+    return max((ms for ms in (*times, by_cron_ms or 0) if ms > EARLIEST_MS), default=None)
 
 
 def planned_pair(
