@@ -129,3 +129,16 @@ async def test_a_slow_scan_is_shared_and_repeated_in_the_background():
         await asyncio.sleep(0)
         assert clock.scans == count
     assert await scans.result("k", compute) != first
+
+
+async def test_a_caller_waits_for_a_new_scan_if_the_result_expired_long_ago():
+    clock = SimpleNamespace(now=0, elapsed_ms=lambda: clock.now)
+    scans = _scans.Scans(clock)
+
+    async def compute():
+        clock.now += 30
+        return overview_pb2.GetOverviewResponse(job_count=clock.now)
+
+    first = await scans.result("k", compute)
+    clock.now += 2_000
+    assert await scans.result("k", compute) != first

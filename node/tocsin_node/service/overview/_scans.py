@@ -14,7 +14,7 @@ from tocsin_node.runtime.tasks import spawn
 QUICK_MS = 20  # a scan that took at most this long is run again for every caller
 REST_FACTOR = 20  # a longer scan's result is reused for this many times its duration
 REST_MAX_MS = 60_000
-OUTDATED_MS = 120_000  # if the cached result is older than this, the caller waits for a new one
+OUTDATED_FACTOR = 2  # a caller waits for a new result if the cached one is this many rests old
 # How long a caller waits for a scan. It is less than the time after which a client tries another
 # node.
 WAIT_S = 2.0
@@ -42,8 +42,9 @@ class Scans:
             if evicted.task is not None:
                 evicted.task.cancel()
         age_ms = self._clock.elapsed_ms() - scan.end_ms
-        waits = scan.duration_ms <= QUICK_MS or age_ms > OUTDATED_MS
-        if waits or age_ms > min(REST_MAX_MS, REST_FACTOR * scan.duration_ms):
+        rest_ms = min(REST_MAX_MS, REST_FACTOR * scan.duration_ms)
+        waits = scan.duration_ms <= QUICK_MS or age_ms > OUTDATED_FACTOR * rest_ms
+        if waits or age_ms > rest_ms:
             task = scan.task = scan.task or spawn(self._run(scan, compute), "computing an overview")
             if waits:
                 await asyncio.wait([task], timeout=WAIT_S)
