@@ -50,7 +50,9 @@ async def test_every_view_of_the_last_job_names_the_run_that_failed(p):
         assert (stall.message, stall.blocked_by, stall.run_count) == (CAUSE, FAILED, count)
     (group,) = await p.client.list_stalls()
     assert (group.job_count, group.stall.run_count, group.stall.blocked_by) == (4, 6, FAILED)
-    assert run.state_reason.endswith(group.stall.fix)
+    repair = "tocsin job repair default/ingest --from 2027-03-01T14:00:00Z --to "
+    assert run.state_reason.endswith(f"{repair}2027-03-01T14:00:00Z")
+    assert group.stall.fix == f"{repair}2027-03-02T02:00:00Z"
     (finding,) = _checks.stalls([group], [])
     assert all(part in finding.message for part in ("6 waiting", "default/report", FAILED))
 
@@ -103,6 +105,17 @@ async def test_a_pause_blocks_and_a_job_that_only_waits_does_not(p):
     (stall,) = (await p.client.get_job("report")).stalls
     assert (stall.subject, stall.fix) == ("default/ingest", "tocsin job resume default/ingest")
     assert not stall.blocked_by
+    assert [group.stall.fix for group in await p.client.list_stalls()] == [stall.fix]
+
+
+async def test_the_fix_covers_every_failed_time_that_a_run_needs(p):
+    await p.job("ingest", "0 * * * *")
+    await p.job("orders", DAILY, "ingest")
+    await p.job("report", DAILY, "orders")
+    p.broken |= {"ingest 01 14:00", "ingest 01 17:00"}
+    await p.to("02 00:01")
+    reason = await p.reason("report/20270302T000000Z")
+    assert reason.endswith("ingest --from 2027-03-01T14:00:00Z --to 2027-03-01T17:00:00Z")
 
 
 async def test_a_later_run_that_is_blocked_is_found_behind_one_that_only_waits(p):

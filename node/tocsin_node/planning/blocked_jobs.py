@@ -62,27 +62,32 @@ class BlockedJobs:
         return self._unmet.get(job.name, [])
 
     def _of_waiting(self, job: Job, needed: list[str]) -> list[Blocked]:
-        """Groups the blocked runs by root job and problem. Each group names its earliest time."""
-        groups: dict[tuple[str, Why] | None, tuple[Blockage, list[str], int]] = {}
+        """Groups the blocked runs by root job and problem.
+
+        Each group names its earliest time, and its fix extends to the latest.
+        """
+        groups: dict[tuple[str, Why] | None, tuple[list[Blockage], list[str], int]] = {}
         for run in islice(needs.waiting_runs(self._state, job.name), WAITING_MAX if needed else 0):
             blockage = self._causes.of_run(run, self._sees)
             if blockage is None or blockage.first.job not in needed:
                 continue
             key = (blockage.gap.job, blockage.gap.why) if blockage.is_named else None
-            first, names, since_ms = groups.get(key, (blockage, [], run.due_time_ms))
+            blockages, names, since_ms = groups.get(key, ([], [], run.due_time_ms))
+            blockages.append(blockage)
             names.append(run.name)
-            first = min(first, blockage, key=lambda each: each.gap.time_ms)
-            groups[key] = first, names, min(since_ms, run.due_time_ms)
+            groups[key] = blockages, names, min(since_ms, run.due_time_ms)
         return [
-            replace(self._blocked(blockage), runs=tuple(names), since_ms=since_ms)
-            for blockage, names, since_ms in groups.values()
+            replace(self._blocked(*blockages), runs=tuple(names), since_ms=since_ms)
+            for blockages, names, since_ms in groups.values()
         ]
 
-    def _blocked(self, blockage: Blockage) -> Blocked:
-        if not blockage.is_named:
+    def _blocked(self, *blockages: Blockage) -> Blocked:
+        causes = self._causes
+        first, last = (pick(blockages, key=lambda each: each.gap.time_ms) for pick in (min, max))
+        if not first.is_named:
             return Blocked(Kind.NEEDS_UNMET)
-        message, fix = self._causes.judge.describe(blockage.gap), self._causes.fix(blockage)
-        return Blocked(Kind.NEEDS_UNMET, blockage.gap.job, message, fix, blockage.run)
+        message, fix = causes.judge.describe(first.gap), causes.fix(first, causes.last_ms(last))
+        return Blocked(Kind.NEEDS_UNMET, first.gap.job, message, fix, first.run)
 
     def _of_after(self, spec: JobSpec) -> Iterator[Blocked]:
         for key in after_jobs(spec).items():

@@ -17,6 +17,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
 
 EXAMINED_MAX = 200  # runs whose needs one search reads; a cause beyond them is not found
+_REPAIRED = Why.FAILED, Why.CANCELLED, Why.SKIPPED  # the causes that `job repair` removes
 
 # Whether the reader may view a job.
 Sees = Callable[[str], bool]
@@ -117,10 +118,21 @@ class Causes:
         first = blockage.first
         return f"{first.job} at {time_text(first.time_ms)} is blocked, because {root}"
 
-    def fix(self, blockage: Blockage) -> str:
-        """The command that removes a cause; "" if the reader cannot know it."""
+    def last_ms(self, blockage: Blockage) -> int:
+        """The newest time of the root job that the run which waits for it needs repaired."""
+        root = blockage.gap
+        gaps = chain.from_iterable(each.gaps for each in self.judge.of_run(blockage.waiter))
+        others = (gap for gap in gaps if gap.job == root.job and gap.why in _REPAIRED)
+        return max(gap.last_ms or gap.time_ms for gap in chain([root], others))
+
+    def fix(self, blockage: Blockage, last_ms: int = 0) -> str:
+        """The command that removes a cause; "" if the reader cannot know it.
+
+        Args:
+            last_ms: The end of a repair that is also meant for other runs.
+        """
         gap, waiter = blockage.gap, blockage.waiter
-        first, last = time_text(gap.time_ms), time_text(gap.last_ms or gap.time_ms)
+        first, last = time_text(gap.time_ms), time_text(last_ms or self.last_ms(blockage))
         repair = f"tocsin job repair {gap.job} --from {first} --to {last}"
         override = f"tocsin run retry {waiter.name} --ignore-needs"
         return {

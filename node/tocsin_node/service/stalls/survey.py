@@ -163,9 +163,10 @@ class StallScan:
         group.job_count += 1
         group.stall.run_count += stall.run_count
         if stall.blocked_by:
-            if stall.fix and not group.stall.blocked_by:
-                group.stall.fix = stall.fix
             group.stall.blocked_by = stall.blocked_by
+        if stall.subject in stall.fix.split():  # A command for the cause helps every job.
+            # The repairs of one cause differ only in their end, so the greatest covers the others.
+            group.stall.fix = max(stall.fix, group.stall.fix if group.job_count > 1 else "")
         elif group.job_count > 1 and "{job}" in kind.fix:
             group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")
         since = group.stall.since_time
