@@ -12,6 +12,7 @@ from tocsin import Cron, Job, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.cli.job import repair
+from tocsin.cli.run import _lateness
 from tocsin.testing import Cluster
 
 PERIOD = "--from 2027-03-01 --through 2027-03-03"
@@ -61,7 +62,7 @@ def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
 
     done = tocsin(f"job repair b {PERIOD}")
     assert done.exit_code == 10
-    assert "ran 4 times; 2 of 4 times succeeded, 1 failed" in done.stdout
+    assert "incomplete; 2 of 4 times succeeded, 1 failed" in done.stdout
     assert "2027-03-02 01:00:00Z failed  default/a/20270302T010000Z: AssertionError" in done.stdout
 
     tocsin.job("a")
@@ -149,3 +150,54 @@ def test_a_backfill_says_that_times_predate_the_job(tocsin):
     tocsin.advance("2d")
     assert "before the job was created" in tocsin("job backfill a --from 2027-02-01").stderr
     assert "created" not in tocsin("job backfill a --from 2027-03-01").output
+
+
+@pytest.fixture
+def fixed(tocsin):
+    """A pipeline whose first day failed, and whose definition has been corrected."""
+    tocsin.job("a", 1)
+    tocsin.job("b", needs=["a"])
+    tocsin.advance("2h")
+    tocsin.job("a")
+    return tocsin
+
+
+def test_an_interrupted_repair_says_that_it_continues(fixed, monkeypatch):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(repair, "time", SimpleNamespace(sleep=interrupt))
+    done = fixed(f"job repair b {PERIOD}")
+    assert done.exit_code == 130
+    assert "the repair continues" in done.stderr
+    assert "tocsin job backfill default/b --cancel" in done.stderr
+
+
+def test_a_warning_is_printed_once(fixed):
+    fixed.client.pause_job("a")
+    fixed.advance("1d")
+    assert fixed(f"job repair b {PERIOD}").stderr.count("default/a is paused") == 1
+
+
+def test_a_repaired_run_is_not_early(fixed):
+    assert "ran 2 times; 2 of 2 times succeeded" in fixed(f"job repair b {PERIOD}").stdout
+    assert _lateness(fixed.client.get_run("a/20270301T010000Z")).total_seconds() >= 0
+
+
+@pytest.mark.parametrize("command", ["repair", "backfill"])
+@pytest.mark.parametrize(("to", "noted"), [("2027-03-01", True), ("2027-03-01T00:00:00Z", False)])
+def test_only_an_end_without_a_time_of_day_points_to_through(fixed, command, to, noted):
+    done = fixed(f"job {command} a --from 2027-02-27 --to {to} --dry-run")
+    assert ("--through 2027-03-01 includes" in done.stderr) == noted
+
+
+@pytest.mark.parametrize(
+    ("period", "words"),
+    [
+        ("--from 2027-03-01 --through 2027-02-01", "--from is after the end of the range"),
+        ("--from 2027-04-01", "got '2027-04-01T00:00:00Z', allowed: a time that is not in the"),
+    ],
+)
+def test_a_wrong_range_is_explained(fixed, period, words):
+    done = fixed(f"job repair b {period}")
+    assert (done.exit_code, words in done.stderr) == (2, True)

@@ -13,7 +13,7 @@ import click
 
 from tocsin import shards
 from tocsin._specs.times import show_local
-from tocsin.cli._values import BOUND, DURATION, END_OF_DAY
+from tocsin.cli._values import BOUND, DURATION, END_OF_DAY, LAST_TIME
 from tocsin.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -199,7 +199,7 @@ def range_options(from_help: str) -> Callable[[Callable[..., Any]], Callable[...
     )
     through_help = "The last day to include, whole. In UTC, unless a zone name follows the date."
     start = click.option("--from", "from_time", type=BOUND, metavar="TIME", help=from_help)
-    end = click.option("--to", "to_time", type=BOUND, metavar="TIME", help=to_help)
+    end = click.option("--to", "to_time", type=LAST_TIME, metavar="TIME", help=to_help)
     last_day = click.option("--through", type=END_OF_DAY, metavar="DATE", help=through_help)
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:

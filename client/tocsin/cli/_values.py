@@ -34,10 +34,21 @@ class Parsed(ParamType):
             self.fail(str(error), param, ctx)
 
 
+class _LastTime(Parsed):
+    """Also records in the context whether the value has no time of day."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if ctx is not None and isinstance(value, str):
+            ctx.meta[ENDS_WITH_DATE] = ":" not in value
+        return super().convert(value, param, ctx)
+
+
 DURATION = Parsed("duration", parse_duration)
 END_OF_DAY = Parsed("date", parse_end_of_day)
 INSTANT = Parsed("time", parse_instant)
 BOUND = Parsed("time", lambda text: parse_instant(text, UTC))  # one end of a time range
+LAST_TIME = _LastTime("time", lambda text: parse_instant(text, UTC))
+ENDS_WITH_DATE = "tocsin.ends_with_date"  # a key of `Context.meta`
 
 
 @contextmanager

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -717,6 +717,7 @@ def _item_json(item: ItemResult) -> dict[str, Any]:
 
 
 def _lateness(run: Run) -> timedelta | None:
-    """From the due time to the first start; None before that."""
-    started: datetime | None = run.attempts[0].start_time if run.attempts else None
-    return started - run.due_time if started and run.due_time else None
+    """From the due time to the next start; None before that. A repair moves the due time."""
+    due = run.due_time
+    delays = (each.start_time - due for each in run.attempts if each.start_time and due)
+    return next((delay for delay in delays if delay >= timedelta(0)), None)

@@ -13,6 +13,7 @@ from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
+from tocsin.cli._values import ENDS_WITH_DATE
 from tocsin.errors import ApiError
 from tocsin.schedule import Every
 from tocsin.types import Backfill
@@ -192,8 +193,9 @@ def _note_end(counted: Backfill, to_time: datetime | None) -> None:
 
 
 def note_midnight(to_time: datetime | None, used: datetime | None) -> None:
-    """Points to --through if a range ends where --to put it, at the start of a day."""
-    if to_time and to_time == used and to_time.timestamp() % DAY_S == 0:
+    """Points to --through if a range ends at the start of the date that --to names."""
+    is_date = click.get_current_context().meta.get(ENDS_WITH_DATE)
+    if is_date and to_time and to_time == used and to_time.timestamp() % DAY_S == 0:
         day = to_time.astimezone(UTC).date()
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
 

@@ -68,6 +68,8 @@ def repair(
     """
     if from_time is None:
         raise click.UsageError("give --from, the first time to repair")
+    if to_time and to_time < from_time:
+        raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:
         found = client.repair(name, from_time, to_time, validate_only=True)
         note_midnight(to_time, found.to_time)
@@ -85,8 +87,13 @@ def repair(
             _show(settings, found, f"started to run {_times(run_count)}", noted)
             return
         if not no_wait:
-            found = _follow(client, found)
-    _show(settings, found, _outcome(found, run_count), ())
+            try:
+                found = _follow(client, found)
+            except KeyboardInterrupt:
+                cancel = f"tocsin job backfill {found.job} --cancel"
+                _output.note(f"the repair continues in the cluster; to stop it, run: {cancel}")
+                raise
+    _show(settings, found, _outcome(found, run_count), noted)
     if not found.complete and not (no_wait and found.in_progress):
         click.get_current_context().exit(EXIT_INCOMPLETE)
 
@@ -136,7 +143,9 @@ def _progress(found: Repair) -> str:
 
 def _outcome(found: Repair, run_count: int) -> str:
     period = f"{shown_instant(found.from_time)} to {shown_instant(found.to_time)}"
-    head = f"ran {_times(run_count)}" if run_count else "nothing to run"
+    head = "nothing to run"
+    if run_count:  # After a failure, some of the planned times may never have started.
+        head = f"ran {_times(run_count)}" if found.complete else "incomplete"
     lines = [f"{found.job}, {period}: {head}; {_progress(found)}"]
     for job in found.jobs:
         if counts := _counts(job, _TO_RUN | _LEFT):

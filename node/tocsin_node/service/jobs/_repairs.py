@@ -13,6 +13,7 @@ from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Reason
 from tocsin_node.planning.downstream import JOBS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
+from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.repair import Survey
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.service import _convert
@@ -46,7 +47,8 @@ class Repairs(ServiceBase):
         now_ms = self._replica.clock.now_ms()
         period = Span(from_ms, now_ms if to_ms is None else min(to_ms, now_ms))
         if from_ms > now_ms:
-            raise admission.refuse_field("from_time", "is in the future", "a past time")
+            allowed = "a time that is not in the future"
+            raise admission.refuse_field("from_time", time_text(from_ms), allowed)
         for _ in range(REPLANS_MAX):
             state = self._replica.state
             seen_index, job = state.index, require_job(state, names[0])
