@@ -56,6 +56,8 @@ async def test_a_move_is_refused_if_a_follower_lacks_disk_space_or_memory(tmp_pa
         with monkeypatch.context() as patch:
             set_room(patch, cluster, follower, lambda: 5 * MIB)
             await assert_refused(client, f"node {follower} has 5MiB.*raft.disk_min_free.* 8MiB")
+            set_room(patch, cluster, follower, lambda: -100 * MIB)
+            await assert_refused(client, "; free at least 108MiB there, or lower raft")
         with monkeypatch.context() as patch:
             patch.setattr(memory, "available_bytes", lambda: 3 * MIB)
             await assert_refused(client, "has 3MiB of memory.* 6MiB")

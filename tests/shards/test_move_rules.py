@@ -220,6 +220,7 @@ def test_moves_and_other_operations_exclude_each_other(shards, kind):
     home.now_ms += 2 * exclusive.TIMEOUT_MS_MAX  # a move never lapses
     for command in c.BeginExclusive(kind, "one", 1_000), c.BeginMove(("b",), 0, 2):
         assert f"move {move.epoch} is in progress" in home.one(command).message
+        assert "tocsin shard abort" in home.one(command).message
     move.abort()
     home.done(c.BeginExclusive(kind, "one", 1_000))
 

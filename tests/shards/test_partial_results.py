@@ -76,6 +76,8 @@ async def test_partial_results_are_marked_and_never_pruned_from(site):
     assert (code, out, err) == (0, b"kept/j0\n", b"partial result: shard 1 did not answer\n")
     code, out, err = await web.shell("tocsin namespace usage --allow-partial -o name")
     assert (code, out, err) == (0, b"kept\n", b"partial result: shard 1 did not answer\n")
+    code, _, err = await web.shell("tocsin host list --allow-partial -o name")
+    assert (code, err) == (0, b"partial result: shard 1 did not answer\n")
 
     def prune():
         worker = Worker(cluster.stubs().address, app="app")

@@ -7,7 +7,7 @@ import click
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._options import Settings, global_options, partial_option, pass_settings
 from tocsin.cli._output import Column
 from tocsin.types import Host
 
@@ -30,6 +30,7 @@ def host() -> None:
 @click.option(
     "--queue", default="", metavar="NAME", shell_complete=_complete.queues, help="Only this queue."
 )
+@partial_option
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, queue: str) -> None:

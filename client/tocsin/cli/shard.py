@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._transport.addresses import split_address
-from tocsin.cli import _complete, _output, _plan
+from tocsin.cli import _complete, _last_attempts, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.errors import FailedPrecondition, NotAllowed, NotFound
-from tocsin.shards import Move, MoveState, Shard, ShardState
+from tocsin.shards import Move, MoveState, Shard, ShardState, allow_partial
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -29,6 +29,9 @@ _SHARD_ID = Whole(0, 2**31 - 1)
 _TOKENS_WARNING = (
     "fencing tokens can be compared only within a shard: keep namespaces that write to the same "
     "fenced target together"
+)
+_NO_BETTER_PLAN = (
+    "nothing to move: the load is nearly even, or no namespace that can move would make it more so"
 )
 
 _force_option = click.option(
@@ -207,7 +210,9 @@ def move(
             for names in by_source.values()
         ]
         plan = [each for each in plan if each.state is not MoveState.DONE]
-        if not dry_run:
+        if dry_run:
+            _preview(client, plan, force=force)
+        else:
             plan = _make(client, plan, force=force, older_workers=allow_older_workers, yes=yes)
     _show_moves(settings, plan, empty=f"already on shard {target}")
 
@@ -248,9 +253,11 @@ def balance(
         plan = client.plan_balance(
             empty_shards=empty_shards, allow_older_workers=allow_older_workers
         )
-        if not dry_run:
+        if dry_run:
+            _preview(client, plan, force=force)
+        else:
             plan = _make(client, plan, force=force, older_workers=allow_older_workers, yes=yes)
-    _show_moves(settings, plan, empty="nothing to move")
+    _show_moves(settings, plan, empty="nothing to move" if empty_shards else _NO_BETTER_PLAN)
 
 
 @shard.command(short_help="List recent moves.")
@@ -278,9 +285,17 @@ def abort(settings: Settings) -> None:
       tocsin shard abort
     """
     with settings.client() as client, _needing_admin():
-        running = [each for each in client.list_moves() if each.state is MoveState.RUNNING]
+        recent = client.list_moves()
+        running = [each for each in recent if each.state is MoveState.RUNNING]
         ended = [client.wait_for_move(client.abort_move(each.id)) for each in running]
     _show_moves(settings, ended, empty="no move is running")
+    for last in ended or recent[:1]:
+        if last.state is MoveState.DONE:
+            names = " ".join(last.namespaces) if len(last.namespaces) <= NAMES_SHOWN_MAX else "..."
+            _output.note(
+                f"move {last.id} is done, so {_some(last.namespaces)} moved to shard {last.target}"
+                f"; to undo it, run tocsin shard move {names} --to {last.source}"
+            )
 
 
 @contextlib.contextmanager
@@ -313,7 +328,8 @@ def _make(
     client: Client, plan: Sequence[Move], *, force: bool, older_workers: bool, yes: bool
 ) -> list[Move]:
     """Asks, and then makes the moves in order. Stops at the first that is aborted."""
-    _plan.review(_steps(plan), yes=yes, warnings=[_TOKENS_WARNING])
+    at_risk = _force_warnings(client, plan) if force else []
+    _plan.review(_steps(plan), yes=yes, warnings=[_TOKENS_WARNING, *at_risk])
     made: list[Move] = []
     for planned in plan:
         started = client.move_namespaces(
@@ -334,6 +350,24 @@ def _make(
             )
         made.append(ended)
     return made
+
+
+def _preview(client: Client, plan: Sequence[Move], *, force: bool) -> None:
+    for text in _force_warnings(client, plan) if force else ():
+        _output.note(f"warning: {text}")
+
+
+def _force_warnings(client: Client, plan: Sequence[Move]) -> list[str]:
+    """Warnings about the runs that would fail for good if these moves stopped them."""
+    moving = {name for each in plan for name in each.namespaces}
+    if not moving:
+        return []
+    with allow_partial():  # a move needs only its source and target
+        return _last_attempts.warnings(
+            client,
+            is_affected=lambda run: run.name.partition("/")[0] in moving,
+            ending=lambda run: ", and fails if --force stops it",
+        )
 
 
 def _progress_printer() -> Callable[[Move], None]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _last_attempts, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import (
     Settings,
@@ -34,8 +34,8 @@ from tocsin.cli.worker_celery import celery
 from tocsin.cli.worker_http import http_, notify
 from tocsin.cli.worker_kubernetes import kubernetes
 from tocsin.cli.worker_run import run as run_python
-from tocsin.errors import ApiError, InvalidArgument, Unavailable
-from tocsin.types import Run, WorkerInfo
+from tocsin.errors import Unavailable
+from tocsin.types import WorkerInfo
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -214,7 +214,7 @@ def drain(
         raise click.UsageError("--instance is for one worker, but several were given")
     with settings.client() as client:
         # Read first, because a short deadline ends the runs at once.
-        last = [] if deadline is None else _last_attempts(client, workers)
+        last = [] if deadline is None else _deadline_warnings(client, workers)
         told = {
             each.instance_id: each
             for name in workers
@@ -244,20 +244,13 @@ def drain(
         ctx.exit(EXIT_NOT_FINISHED)
 
 
-def _last_attempts(client: Client, workers: Sequence[str]) -> list[str]:
+def _deadline_warnings(client: Client, workers: Sequence[str]) -> list[str]:
     """Warnings about the runs of these workers that would fail for good if a drain stopped them."""
-    try:
-        return [
-            f"{run.name} is on its last attempt ({run.attempt_count} of {run.max_attempts}) on "
-            f"{run.attempts[-1].worker_id}, and fails if the deadline stops it"
-            for run in _leased_runs(client)
-            if run.attempts
-            and run.attempts[-1].worker_id in workers
-            and run.attempt_count >= run.max_attempts
-            and not (run.uncounted_drains_left or run.cancel_requested)
-        ]
-    except ApiError as error:
-        return [f"cannot list the runs that are on their last attempt: {error.message}"]
+    return _last_attempts.warnings(
+        client,
+        is_affected=lambda run: run.attempts[-1].worker_id in workers,
+        ending=lambda run: f" on {run.attempts[-1].worker_id}, and fails if the deadline stops it",
+    )
 
 
 def _left(
@@ -292,10 +285,3 @@ def _state(worker: WorkerInfo) -> str:
     if worker.lost:
         return "lost"
     return "draining" if worker.draining else "working"
-
-
-def _leased_runs(client: Client) -> list[Run]:
-    try:
-        return list(client.list_runs(filter="state=LEASED child=any"))
-    except InvalidArgument:  # a leader before 0.3.0
-        return list(client.list_runs(filter="state=LEASED"))

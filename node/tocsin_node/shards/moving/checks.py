@@ -132,7 +132,8 @@ class MoveChecks:
             if free < room.disk_bytes:
                 return (
                     f"node {node} has {size_text(max(0, free))} of disk space above "
-                    f"raft.disk_min_free, and the move needs {size_text(room.disk_bytes)}"
+                    f"raft.disk_min_free, and the move needs {size_text(room.disk_bytes)}; free at "
+                    f"least {size_text(room.disk_bytes - free)} there, or lower raft.disk_min_free"
                 )
         available = memory.available_bytes()
         if available is not None and available < room.memory_bytes:

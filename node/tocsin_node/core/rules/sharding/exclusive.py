@@ -26,8 +26,8 @@ def refusal(state: State) -> Rejected | None:
         return None
     if held.kind is ExclusiveKind.MOVE:
         message = (
-            f"move {held.holder} is in progress; wait for it to end, or abort it "
-            "(see tocsin shard --help)"
+            f"move {held.holder} is in progress; wait until tocsin shard moves shows that it has "
+            "ended, or run tocsin shard abort"
         )
     else:
         message = (
