@@ -374,6 +374,7 @@ async def test_every_step_of_a_move_gives_each_namespace_once_or_an_error(tmp_pa
 
         monkeypatch.setattr(Driver, "_advance", checked(Driver._advance))
         monkeypatch.setattr(Driver, "_step", checked(Driver._step))
+        monkeypatch.setattr(Driver, "_purge", checked(Driver._purge))
         await move(cluster, "a", 2)
         await check()
         whole = len(jobs), len(runs), sorted(jobs)

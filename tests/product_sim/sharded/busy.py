@@ -22,6 +22,7 @@ class Simulation(simulation.Simulation):
     history_type = History
     cluster_type = ShardedCluster
     replicas_type = Replicas
+    has_had_faults = False
 
     def start(self):
         super().start()
@@ -48,6 +49,7 @@ class Simulation(simulation.Simulation):
         return any(words in reason for words in ("tied", "limit", "room"))
 
     def inject(self, fault):
+        self.has_had_faults = True
         self.cluster.focus = self.rng.choice(self.cluster.live)
         self.note(f"the next fault is in shard {self.cluster.focus.shard}")
         super().inject(fault)

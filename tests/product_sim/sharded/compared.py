@@ -187,6 +187,8 @@ class Play(simulation.Simulation):
             worker.kill(silent=False)
         return bool(running)
 
+    has_had_faults = False
+
     def may_refuse_move(self, reason):
         return "fence" in reason
 

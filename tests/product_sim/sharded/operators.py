@@ -27,7 +27,13 @@ class Operator:
 
     async def add(self):
         self._port_offset += 100
-        shard = await self._client.add_shard(port_offset=self._port_offset)
+        try:
+            shard = await self._client.add_shard(port_offset=self._port_offset)
+        except FailedPrecondition as error:
+            self._sim.note(f"operator: refused: {error.message}")
+            if self._sim.has_had_faults and "needs every member" in error.message:
+                return
+            raise
         self._sim.note(f"operator: added shard {shard.id}")
         assert shard.state == "ACTIVE", f"shard {shard.id} was not added: {shard.error}"
         self._shards.append(shard.id)
