@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime, time, timedelta
+from itertools import count
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -43,6 +44,7 @@ class History:
         self.failure_rate = 0.0
         self.good = {}  # by job and time: whether its latest output is good
         self.calls = []  # job and time of each call, for every time that it covered
+        self.call_number, self.numbers = {}, count(1)  # by job and time: its latest call
 
     async def step(self, ctx, works):
         name = ctx.job.partition("/")[2]
@@ -56,6 +58,7 @@ class History:
                 and self.has_inputs(name, at, last=ctx.covers_to)
             )
             self.good[name, at] = has_inputs and not fails
+            self.call_number[name, at] = next(self.numbers)
         if fails:
             raise RuntimeError("broken")
 
@@ -216,6 +219,7 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
             for run in await cluster.runs("default/")
             if "~" in run.name and run.state.name != "SUCCEEDED"
         )
+        made_before = dict(history.call_number)
         history.calls.clear()
         await client.repair("j0", start, end)
         if history.rng.random() < 0.3:
@@ -228,9 +232,15 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
         assert [each for each in wanted if not history.good.get(each)] == []
         calls = Counter(history.calls)
         assert [each for each in calls if calls[each] > 1 + owed[each]] == []
-        for job, at in calls:  # A good output is made again only if one of its inputs was.
+        # A good output is made again only if an input is newer. An earlier backfill may have made
+        # that input, and its run of this time may have failed unstarted and been evicted.
+        for job, at in calls:
             if good_before.get((job, at)) and not owed[job, at]:
-                assert any(each in calls for each in history.inputs(job, at)), (job, at)
+                newest = max(
+                    (history.call_number.get(each, 0) for each in history.inputs(job, at)),
+                    default=0,
+                )
+                assert newest > made_before[job, at], (job, at)
 
         history.calls.clear()
         again = await client.repair("j0", start, end)
