@@ -10,10 +10,13 @@ from tocsin import (
     AfterCondition,
     Calendar,
     CalendarDates,
+    Cron,
     Job,
     MisfirePolicy,
     Need,
+    RetryPolicy,
     RunState,
+    Worker,
 )
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.testing import Cluster
@@ -245,3 +248,136 @@ async def test_a_cancelled_run_that_a_backfill_waits_for_is_repaired(p):
     await p.client.resume_queue("default")
     _, after = await repaired(p, "a", day(1))
     assert (p.ran, after.complete) == (["a 01 01:00", "b 01 01:00"], True)
+
+
+async def test_a_rerun_that_timed_out_and_was_evicted_is_repaired(p):
+    await p.job("a", DAILY)
+    await p.job("b", "0 2,8 * * *", "a", needs_timeout=timedelta(hours=1), keep_runs=1)
+    await p.to("01 09:00")
+    await p.client.pause_job("a", hold=True)
+    await p.client.backfill("a", day(1), again=True, downstream=True)
+    await p.to("01 12:00")
+    await p.client.resume_job("a")
+    await p.cluster.advance(5)
+    assert len(await p.cluster.runs("b")) == 1
+    plan, after = await repaired(p, "a", day(1))
+    assert counts(plan)["b"] == {"failed": 2}
+    assert (p.ran, after.complete) == (["b 01 02:00", "b 01 08:00"], True)
+
+
+async def skip_first_day(p):
+    """Defines `a`, whose first time is skipped when the job is resumed."""
+    await p.job("a", DAILY)
+    await p.client.pause_job("a")
+    await p.to("01 01:30")
+    await p.client.resume_job("a", skip=True)
+
+
+async def define_b(p, handler, **options):
+    """Defines `b` on a queue of its own. It runs even if its input was skipped."""
+    worker = Worker(queues=["own"])
+    worker.add_handler("own", handler)
+    await p.cluster.serve(worker)
+    needs, schedules = [Need("a", if_skipped="ignore")], [Cron("0 2 * * *")]
+    options = {"retry_policy": ONCE, "queue": "own", **options}
+    await p.client.apply_job(
+        Job(name="b", handler="own", schedules=schedules, needs=needs, **options)
+    )
+
+
+@pytest.mark.parametrize("before", ["nothing", "a retry", "a cancelled repair"])
+async def test_a_parent_runs_all_its_parts_only_if_its_input_is_repaired(p, before):
+    keys = []
+
+    async def part(ctx):
+        if ctx.run.endswith("y") and p.broken:
+            raise RuntimeError("broken")
+        p.ran.append(f"b {ctx.nominal_time:%d} {ctx.run[-1]}")
+        keys.append(ctx.idempotency_key)
+
+    await skip_first_day(p)
+    await define_b(p, part, parts=["x", "y"])
+    p.broken.add("y")
+    await p.to("02 12:00")
+    p.broken.clear()
+    p.ran.clear()
+    await p.client.pause_job("b", hold=True)
+    if before == "a retry":
+        await p.client.retry_runs(["default/b/20270301T020000Z"])
+    await p.client.repair("a", day(1))
+    await p.cluster.advance(5)
+    if before == "a cancelled repair":
+        await p.client.cancel_backfill("a")
+        await p.client.repair("a", day(1))
+    await p.client.resume_job("b")
+    await p.cluster.advance(30)
+    assert (p.ran[0], sorted(p.ran[1:])) == ("a 01 01:00", ["b 01 x", "b 01 y", "b 02 y"])
+    assert len(set(keys)) == len(keys)
+    assert (await p.client.repair("a", day(1), validate_only=True)).complete
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+async def test_a_checkpoint_from_before_the_input_was_repaired_is_not_used(p, attempts):
+    async def resume(ctx):
+        if p.broken:
+            await ctx.save_checkpoint(b"half")
+            raise RuntimeError("broken")
+        p.ran.append(f"b from {ctx.checkpoint or 'the start'}")
+
+    await skip_first_day(p)
+    wait = timedelta(hours=1)
+    policy = RetryPolicy(max_attempts=attempts, initial_backoff=wait, max_backoff=wait)
+    await define_b(p, resume, retry_policy=policy)
+    p.broken.add("b")
+    await p.cluster.advance("2027-03-01T02:00:01Z")
+    p.broken.clear()
+    _, after = await repaired(p, "a", day(1))
+    assert (p.ran, after.complete) == (["a 01 01:00", "b from the start"], True)
+
+
+@pytest.mark.parametrize("days", [1, 12])  # With 12, some times of `b` have no run yet.
+@pytest.mark.parametrize("name", ["a", "c"])
+async def test_the_next_repair_runs_what_a_cancelled_one_left_out_of_date(p, days, name):
+    await p.job("a", DAILY)
+    await p.job("b", "0 2 * * *", Need("a", if_skipped="ignore"), keep_runs=1)
+    await p.job("c", "0 3 * * *", "b")
+    for number in range(1, days + 1):
+        await p.client.pause_job("a")
+        await p.to(f"{number:02} 01:30")
+        await p.client.resume_job("a", skip=True)
+        await p.to(f"{number:02} 12:00")
+    await p.client.pause_job("b", hold=True)
+    await repaired(p, "a", day(1))
+    await p.client.cancel_backfill("a")
+    await p.client.resume_job("b")
+    await p.cluster.advance(30)
+    assert (len(p.of("a")), p.of("b"), p.of("c")) == (days, [], [])
+
+    plan, after = await repaired(p, name, day(1))
+    assert counts(plan) == {"a": {"succeeded": days}, "b": {"rerun": days}, "c": {"rerun": days}}
+    assert (len(p.of("b")), len(p.of("c")), after.complete) == (days, days, True)
+    await repaired(p, name, day(1))
+    assert p.ran == []
+
+
+async def test_a_run_that_began_before_a_cancelled_repair_does_not_stand_in_for_it(p):
+    async def slow(ctx):
+        if p.broken:
+            raise RuntimeError("broken")
+        p.ran.append("b")
+        await p.cluster.sleep(10)
+
+    await skip_first_day(p)
+    await define_b(p, slow)
+    p.broken.add("b")
+    await p.to("01 12:00")
+    p.broken.clear()
+    await p.client.retry_runs(["default/b/20270301T020000Z"])
+    await p.cluster.advance(1)
+    await p.client.repair("a", day(1))
+    await p.cluster.advance(1)
+    await p.client.cancel_backfill("a")
+    await p.cluster.advance(30)
+    assert p.ran[-2:] == ["b", "a 01 01:00"]
+    _, after = await repaired(p, "a", day(1))
+    assert (p.ran, after.complete) == (["b"], True)

@@ -28,16 +28,20 @@ class RerunJob(Record, frozen=True):
         packed: per time, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
             The state is PENDING until the time's run has ended.
         created: how many of them have a run. A backfill's first job follows its cursor instead.
+        stale: in a repair, the times that need a repaired time, oldest first. Nothing that their
+            earlier runs did counts.
     """
 
     job: str
     uid: int
     packed: bytes
     created: int = 0
+    stale: Annotated[tuple[int, ...], Since(7)] = ()
 
     @classmethod
-    def of(cls, job: str, uid: int, times: Sequence[int]) -> Self:
-        return cls(job, uid, struct.pack(f">{len(times)}q", *(time_ms << 2 for time_ms in times)))
+    def of(cls, job: str, uid: int, times: Sequence[int], stale: Sequence[int] = ()) -> Self:
+        packed = struct.pack(f">{len(times)}q", *(time_ms << 2 for time_ms in times))
+        return cls(job, uid, packed, stale=tuple(stale))
 
     @property
     def count(self) -> int:
@@ -65,6 +69,10 @@ class RerunJob(Record, frozen=True):
         after_ms = max(after_ms, self.time_at(self.created - 1)) if self.created else after_ms
         found = self.between(after_ms, until_ms)
         return [time_ms for time_ms, state in found.items() if state is RunState.PENDING]
+
+    def is_stale(self, time_ms: int) -> bool:
+        at = bisect_left(self.stale, time_ms)
+        return self.stale[at : at + 1] == (time_ms,)
 
     def with_state(self, time_ms: int, state: RunState) -> Self:
         at = self.place_after(time_ms - 1)

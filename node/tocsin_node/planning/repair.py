@@ -37,6 +37,7 @@ _COUNTED_AS = {
     **dict.fromkeys(("skipped", "missed"), "skipped"),
 }
 _UNSUCCESSFUL = ("failed", "cancelled", "skipped")
+_ENDED = ("succeeded", "failed", "cancelled")
 TO_RUN = (*_UNSUCCESSFUL, "rerun", "restarted")
 
 
@@ -49,6 +50,7 @@ class Findings:
     counts: Counter[str] = field(default_factory=Counter)
     problems: list[TimeState] = field(default_factory=list)
     times: list[int] = field(default_factory=list)  # that run because of the repair, in order
+    stale: list[int] = field(default_factory=list)  # those of `times` whose inputs are repaired
     runs: list[str] = field(default_factory=list)  # to retry, for a job without a schedule
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
@@ -83,7 +85,7 @@ class Survey:
         parts = {first.name: RerunJob.of(first.name, first.uid, [])}
         for name, each in self.jobs.items():
             if each.times and each.job.template.schedules:
-                parts[name] = RerunJob.of(name, each.job.uid, each.times)
+                parts[name] = RerunJob.of(name, each.job.uid, each.times, each.stale)
         return tuple(parts.values())
 
     def make(self, names: Sequence[str]) -> Iterator[None]:
@@ -206,6 +208,7 @@ class Survey:
         states, found = JobStates(self.state, job), Findings(job, not self.may_run(job.name))
         yield from states.load(first_ms, last_ms)
         awaited = self._awaited_failures(job, first_ms, last_ms)
+        abandoned = self._abandoned(job, first_ms, last_ms)
         for shown in states.times(first_ms, last_ms):
             each = awaited.get(shown.time_ms, shown) if shown.state == "succeeded" else shown
             self._examined += 1
@@ -215,6 +218,7 @@ class Survey:
             if each.state == "excluded" or each.time_ms in queued:
                 continue
             is_stale = _holds(affected, each.time_ms) and self._is_stale(job, each)
+            is_stale |= each.time_ms in abandoned and each.state in _ENDED
             if is_stale or _holds(full, each.time_ms) or each.time_ms in earlier:
                 self._count(found, each, is_stale=is_stale, judge=judge)
         found.counts["unfinished"] += len(queued)
@@ -291,6 +295,19 @@ class Survey:
                         found[time_ms] = TimeState(time_ms, result.name.lower())
         return found
 
+    def _abandoned(self, job: Job, first_ms: int, last_ms: int) -> set[int]:
+        """The stale times of earlier repairs that no run has processed since.
+
+        Cancelling a repair, or one of its runs, leaves the old result of such a time in place.
+        """
+        found = set[int]()
+        for rerun in self.state.reruns.values():
+            if (part := rerun.of_job(job.name)) and part.stale and part.uid == job.uid:
+                for time_ms, result in part.between(first_ms - 1, last_ms).items():
+                    if result in (RunState.PENDING, RunState.CANCELLED) and part.is_stale(time_ms):
+                        found.add(time_ms)
+        return found
+
     def _count(self, found: Findings, each: TimeState, *, is_stale: bool, judge: Judge) -> None:
         kind, job = _COUNTED_AS.get(each.state, "unfinished"), found.job
         run = each.run and self.state.runs.get(each.run.name)
@@ -317,7 +334,9 @@ class Survey:
                 found.problems.append(each)
         if kind in TO_RUN and not found.left_out:
             found.times.append(each.time_ms)
-            if run is not None and not is_scheduled and not is_stale:
+            if is_stale:
+                found.stale.append(each.time_ms)
+            elif run is not None and not is_scheduled:
                 found.runs.append(run.name)
 
     def _is_outdated(self, run: Run) -> bool:

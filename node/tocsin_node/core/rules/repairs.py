@@ -4,6 +4,8 @@ A repair is a backfill whose `Rerun` record lists every time to run. Its first l
 whole plan, so it does not depend on its caller. Each time is then run by the first of these that
 applies: its unfinished run, a backfill of a skipped or missed time, a retry of its failed run, or a
 new run. Until then the time counts as unfinished for every run that needs it (planning/needs.py).
+
+A stale time, which needs a repaired time, gets a new run if its old one would resume earlier work.
 """
 
 from __future__ import annotations
@@ -72,11 +74,23 @@ def _take_over_unfinished(state: State, rerun: Rerun, part: RerunJob) -> None:
     for run in sorted(_unfinished(state, part.job), key=lambda each: each.name):
         if not (times := reruns.times_of(state, part, run)):
             continue
-        if run.name in state.waiting and not runs.cannot_change_definition(state, run):
+        is_waiting, is_spoiled = run.name in state.waiting, _has_stale_work(state, part, run)
+        if is_waiting and not is_spoiled and not runs.cannot_change_definition(state, run):
             runs.restart(state, changed(run, released_to_ms=0))
             continue
         for time_ms in times:
             _create(state, rerun, part.job, time_ms)
+        if is_waiting and is_spoiled:
+            runs.cancel(state, run, "a repair runs its times again from the start")
+
+
+def _has_stale_work(state: State, part: RerunJob, run: Run) -> bool:
+    """Whether a run would keep parts or a checkpoint that were made from inputs under repair.
+
+    Clearing them is not enough, because the same idempotency keys would tell handlers to skip work.
+    """
+    has_work = run.stage.family is not None or bool(run.checkpoint)
+    return has_work and any(map(part.is_stale, reruns.times_of(state, part, run)))
 
 
 def _unfinished(state: State, job: str) -> list[Run]:
@@ -163,7 +177,7 @@ def _run_again(state: State, rerun: Rerun, part: RerunJob, times: tuple[int, ...
         old = last.get(time_ms)
         if old is not None and not checks.ended(state.runs[old.name]):
             continue  # It also covers an earlier time, for which it was retried.
-        if old is None or not _can_retry(state, old.name):
+        if old is None or not _can_retry(state, old.name) or _has_stale_work(state, part, old):
             _create(state, rerun, part.job, time_ms)
             continue
         # Like a new run, it is due now. Otherwise it would start ahead of earlier times.

@@ -186,6 +186,12 @@ def run_ended(state: State, run: Run) -> None:
         if (part := rerun.of_job(run.job)) is None or part.uid != run.uid:
             continue
         for time_ms in times_of(state, part, run):
+            if (
+                run.state is RunState.SUCCEEDED
+                and run.last_token < rerun.id
+                and part.is_stale(time_ms)
+            ):
+                continue  # It started before the repair, so it read the old inputs.
             was_pending = part.between(time_ms - 1, time_ms)[time_ms] is RunState.PENDING
             if rerun.is_repair if was_pending else run.state is not RunState.CANCELLED:
                 part = part.with_state(time_ms, run.state)

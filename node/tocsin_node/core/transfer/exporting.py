@@ -69,7 +69,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "ledger": lambda row: 100 * len(row[2]),
     "results": lambda results: len(results.packed),
     "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
-    "reruns": lambda rerun: sum(len(part.packed) for part in rerun.jobs),
+    "reruns": lambda rerun: sum(len(part.packed) + 8 * len(part.stale) for part in rerun.jobs),
 }
 # The sections that are read job by job, in the order in which they must be installed.
 _OF_JOBS = (
