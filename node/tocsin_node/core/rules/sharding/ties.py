@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from tocsin_node.core import command as c
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.sharding import anchors, fence_ties, ownership
 from tocsin_node.core.rules.sharding.fence_ties import Tie
 from tocsin_node.core.sharding import HOME
@@ -78,11 +79,16 @@ def _ties(state: State) -> Iterator[Tie | None]:
     """Yields None between ties, so that the caller can pause. The state may change meanwhile."""
     for one, other in list(state.links.pairs):
         yield Tie(one, other, f"a job of {one} depends on a job of {other}")
-    for rerun in list(filter(None, map(state.reruns.get, state.wide_active))):
-        first = rerun.jobs[0].job
-        for part in rerun.jobs[1:]:
-            reason = f"a backfill of {first} also runs {part.job}"
-            yield Tie(namespace_of(first), namespace_of(part.job), reason)
+    # A record moves with its first job, and the runs of its other jobs need it until they end.
+    for rerun in list(state.reruns.values()):
+        first, kind = rerun.jobs[0].job, "repair" if rerun.is_repair else "backfill"
+        for job in (part.job for part in rerun.jobs):
+            one, other = namespace_of(first), namespace_of(job)
+            if one != other and (
+                rerun.id in state.wide_active or any(reruns.unfinished(state, rerun.id, job))
+            ):
+                yield Tie(one, other, f"a {kind} of {first} also runs {job}")
+        yield None
     hubs = {queue: anchor.namespace for queue, anchor in state.sharding.anchors.items()}
     by_queue: dict[str, set[str]] = {queue: set() for queue in hubs}
     yield from anchors.find_users(state, by_queue)
