@@ -64,7 +64,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a backfill revives a lapsed run with its old definition and times",
-        backfill.backfill_runs,
+        backfill.create_runs,
         "state.schema >= 7 and checks.ended(old)",
         "False",
         noticed_by=_by("Executions"),
