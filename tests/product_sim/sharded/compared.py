@@ -162,11 +162,12 @@ class Play(simulation.Simulation):
         self._highest[what] = token
 
     async def before_fence(self, team, resource):
-        """Without `auth:`, only the teams at home can start to use a fence of no team."""
+        """Without `auth:`, a fence of no team is at home, or where its users were moved."""
         if not self.is_secured and resource == story.SHARED_FENCE and team not in self._fence_users:
             self._fence_users.add(team)
             if not self._follows:
-                await self.operator.make([team], 0)
+                owners = await self._clients["admin"].locate_namespaces(["s3"])
+                await self.operator.make([team], owners.get("s3", 0))
 
     async def issue_token(self, team, roles):
         issued = await self._clients["admin"].create_token(team, roles)
