@@ -71,6 +71,20 @@ async def test_a_batch_from_before_the_first_shard_is_not_applied_again(tmp_path
             assert await names(caller, "ListRuns", "runs", filter="state=PENDING") == []
 
 
+async def test_followers_pass_on_the_repeat_of_a_batch_from_before_the_first_shard(tmp_path):
+    async with sharded(tmp_path, 1, nodes=3) as cluster, cluster.client() as client:
+        await cluster.leader()
+        request = {"jobs": [job("a/j"), job("b/j")], "request_id": "first"}
+        first = await user(cluster).call("ApplyJobs", **request)
+        for name in "a/j", "b/j":
+            await client.delete_job(name)
+        await cluster.add_shard()
+        await client.wait_for_move(await client.move_namespaces(["a"], to=1))
+        for node in "n1", "n2", "n3":
+            assert await user(cluster, node=node).call("ApplyJobs", **request) == first
+        assert [each async for each in client.list_jobs()] == []
+
+
 async def test_a_repeated_removal_leaves_a_host_that_has_joined_again(tmp_path):
     async with sharded(tmp_path, 1) as cluster:
         caller, home = user(cluster), await cluster.state()

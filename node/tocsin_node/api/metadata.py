@@ -16,6 +16,7 @@ LEADER_ADDRESS_KEY = "tocsin-leader-address"
 TERM_KEY = "tocsin-term"
 RELAY_KEY = "tocsin-relay"  # asks a follower to relay a stream instead of redirecting it
 SHARD_KEY = "tocsin-shard"  # pins a call to one shard; in a response, the shard of the port
+PART_KEY = "tocsin-part"  # between nodes: the request is one shard's part of a batch
 SHARD_AWARE_KEY = "tocsin-shard-aware"  # the caller knows the error reasons of shards
 OWNER_KEY = "tocsin-owner"  # in a response, the shard that owns the request's namespace
 ALLOW_PARTIAL_KEY = "tocsin-allow-partial"
@@ -49,6 +50,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.relay = value == "1"
         elif key == SHARD_KEY:
             context.shard = int(value) if _SHARD.fullmatch(value) else INVALID_SHARD
+        elif key == PART_KEY:
+            context.is_part = value == "1"
         elif key == ALLOW_PARTIAL_KEY:
             context.allow_partial = value == "1"
         elif key == SHARD_AWARE_KEY:
@@ -68,6 +71,8 @@ def caller_metadata(context: CallContext, shard: int | None) -> Metadata:
     metadata: Metadata = () if shard is None else ((SHARD_KEY, str(shard)),)
     if context.authorization:
         metadata += ((AUTHORIZATION_KEY, context.authorization),)
+    if context.is_part:
+        metadata += ((PART_KEY, "1"),)
     if context.request_time_ms:
         metadata += ((REQUEST_TIME_KEY, str(context.request_time_ms)),)
     return metadata

@@ -28,6 +28,8 @@ class CallContext:
         forwarded: the call must not be forwarded again. Any caller can set this.
         relay: the caller cannot reach the leader, and asks this node to relay the stream.
         shard: the call is pinned to this shard, which alone must answer it.
+        is_part: the request is one shard's part of a batch. The shard rejects it if its id may be
+            recorded for the whole batch; see shards/spanning/unsplit.py.
         shard_aware: the caller knows the error reasons of shards.
         allow_partial: a read that spans shards may leave out those that cannot answer.
         missing: the shards that such a read left out.
@@ -56,6 +58,7 @@ class CallContext:
     namespace: str = ""
     shard: int | None = None
     accepted_ms: int = 0
+    is_part: bool = False
 
     def actor(self) -> Actor:
         caller = self.caller

@@ -19,7 +19,7 @@ from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Effect, Method
 from tocsin_node.service.routing import UnaryHandler
-from tocsin_node.shards.routing import errors, subjects
+from tocsin_node.shards.routing import errors, subjects, whole_batches
 
 _Epochs = dict[str, int]
 
@@ -36,6 +36,8 @@ class OwnershipChecks:
                 # The first job of a new namespace is validated by the shard that it is tied to.
                 named = [each for each in named if state.sharding.hint(each) is not None]
             epochs = self._begin(named, context)
+            if context.is_part:
+                whole_batches.refuse_part(state, getattr(request, "request_id", ""), context)
             is_read = method.effect is Effect.READ or only_validates
             try:
                 response = await handler(request, context)

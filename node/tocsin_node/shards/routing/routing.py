@@ -74,6 +74,11 @@ class Routing:
     def is_sharded(self) -> bool:
         return self.shard_id != HOME or self._replica.state.sharding.is_sharded
 
+    @property
+    def checks_parts(self) -> bool:
+        """Whether every member runs a release that acts on `CallContext.is_part`."""
+        return self._replica.state.schema >= 7
+
     def applies(self, context: CallContext) -> bool:
         """False if the call can be served as in a cluster that has no shards."""
         return self.is_sharded or context.shard not in (None, HOME)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from google.protobuf.message import Message
@@ -20,6 +20,7 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violation, Violations
 from tocsin_node.admission.fields import REQUEST_ID
 from tocsin_node.core.model import namespace_of
+from tocsin_node.core.result import Reason
 from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._apply import JOBS_MAX
@@ -31,6 +32,8 @@ from tocsin_node.shards.routing.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MI
 from tocsin_node.shards.spanning.parts import response_type
 
 _RETRYABLE = (*errors.MISDIRECTED, "SHARD_UNAVAILABLE", "OVERLOADED", "DISK_FULL")
+# The result of each job in a response that has `all_created`. It gets a name only if it is sent.
+_CREATED = job_pb2.ApplyJobsResponse.Result(created=True, changed=True)
 
 
 @dataclass(frozen=True)
@@ -66,32 +69,47 @@ async def split(
     *,
     recall: Recall | None,
 ) -> Message | bytes:
-    context, parse = routing.with_deadline(context), response_type(method).FromString
+    context = replace(routing.with_deadline(context), is_part=False)
+    parse = response_type(method).FromString
     namespaces = [namespace_of(name) for name in batch.names(request)]
     if not namespaces:
         return await routing.ask(routing.shard_id, method, request, context)
     results: dict[int, Any] = {}
     responses: list[Any] = []
 
-    async def send(shard: int, places: list[int]) -> RequestError | None:
-        try:
-            if recall is not None and len(places) < len(namespaces):
-                known = await recall(shard, method, request, context)
-                results.update((place, known[place]) for place in places if place in known)
-                if not (places := [place for place in places if place not in known]):
-                    responses.append(response_type(method)())
-                    return None
-            part = request if len(places) == len(namespaces) else batch.select(request, places)
-            responses.append(response := parse(await routing.ask(shard, method, part, context)))
-        except RequestError as error:
-            routing.corrected(error)
-            return error
+    async def ask(shard: int, places: list[int], context: CallContext) -> None:
+        part = request if len(places) == len(namespaces) else batch.select(request, places)
+        responses.append(response := parse(await routing.ask(shard, method, part, context)))
         for at, (place, result) in enumerate(
             zip(places, batch.results(part, response), strict=True)
         ):
             if result.status.code and batch.field and at != place:
                 _renumber(result.status, f"{batch.field}[{at}]", f"{batch.field}[{place}]")
             results[place] = result
+
+    async def ask_once(shard: int, places: list[int]) -> None:
+        """Leaves out the items that were applied before the cluster had shards."""
+        if recall is None or len(places) == len(namespaces):
+            return await ask(shard, places, context)
+        if routing.checks_parts:
+            try:
+                return await ask(shard, places, replace(context, is_part=True))
+            except RequestError as error:
+                if error.reason != Reason.REQUEST_ID_REUSED:
+                    raise
+        known = await recall(shard, method, request, context)
+        results.update((place, known[place]) for place in places if place in known)
+        if not (unknown := [place for place in places if place not in known]):
+            responses.append(response_type(method)())
+            return None
+        return await ask(shard, unknown, context)
+
+    async def send(shard: int, places: list[int]) -> RequestError | None:
+        try:
+            await ask_once(shard, places)
+        except RequestError as error:
+            routing.corrected(error)
+            return error
         return None
 
     tries = 0
@@ -189,26 +207,29 @@ def _select_jobs(request: job_pb2.ApplyJobsRequest, places: list[int]) -> Messag
     if request.jobs:
         part.jobs.extend(request.jobs[place] for place in places)
         return part
-    part.columns.definitions.extend(request.columns.definitions)
     for name in "names", "places", "payloads":
         if column := getattr(request.columns, name):
             getattr(part.columns, name).extend(column[place] for place in places)
+    # Unused definitions are left empty, so that an error names the others by their own index.
+    definitions = [b""] * len(request.columns.definitions)
+    for index in part.columns.places:
+        definitions[index] = definitions[index] or request.columns.definitions[index]
+    part.columns.definitions.extend(definitions)
     return part
 
 
 def _job_results(part: job_pb2.ApplyJobsRequest, response: job_pb2.ApplyJobsResponse) -> Any:
-    if not response.all_created:
-        return response.results
-    return [
-        response.Result(name=admission.full_name(name), created=True, changed=True)
-        for name in part.columns.names
-    ]
+    return [_CREATED] * len(part.columns.names) if response.all_created else response.results
 
 
 def _join_jobs(request: Any, results: list[Any], responses: list[Any]) -> Message:
     if request.columns.names and all(result.created for result in results):
         return job_pb2.ApplyJobsResponse(all_created=True, reads_columns=True)
-    return job_pb2.ApplyJobsResponse(results=results, reads_columns=True)
+    joined = job_pb2.ApplyJobsResponse(results=results, reads_columns=True)
+    for place, result in enumerate(results):
+        if result is _CREATED:
+            joined.results[place].name = admission.full_name(request.columns.names[place])
+    return joined
 
 
 def _trigger_names(request: job_pb2.TriggerJobsRequest) -> Sequence[str]:

@@ -2,6 +2,7 @@
 
 Such a batch is recorded whole and not by namespace, so a shard cannot tell it from its own part.
 Every move copies those records, so each shard with one of the batch's namespaces has them.
+A shard that has a record of the id rejects its part, and is then asked about the whole batch.
 """
 
 from __future__ import annotations
@@ -9,15 +10,14 @@ from __future__ import annotations
 from typing import Any
 
 from tocsin_node.admission import RequestError
-from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Procedure
+from tocsin_node.shards.routing import whole_batches
 from tocsin_node.shards.spanning.span import Span
 
 RECALL = "recall"  # as the position of a part: return the stored results, and their places as notes
-PARTS_MAX = 70  # more than the largest ApplyJobs call has
 
 # Takes a request's scope and id. It is much cheaper than sending the whole batch.
 IS_RECORDED = Procedure("spanning.is_recorded", tuple[str, str], bool)
@@ -34,8 +34,8 @@ class Unsplit:
         """The results that a shard has stored for the whole batch, by place."""
         if getattr(request, "validate_only", False):
             return {}
-        scope = "" if context.caller is ANONYMOUS else f"@{context.caller.party}"
-        asked, timeout_s = (scope, request.request_id), min(CALL_TIMEOUT_S, context.timeout_s())
+        asked = whole_batches.scope_of(context), request.request_id
+        timeout_s = min(CALL_TIMEOUT_S, context.timeout_s())
         try:
             if not await self._node.peers.call(shard, IS_RECORDED, asked, timeout_s=timeout_s):
                 return {}
@@ -48,6 +48,4 @@ class Unsplit:
         return dict(zip(reply.notes, reply.response.results, strict=True))
 
     async def _is_recorded(self, asked: tuple[str, str]) -> bool:
-        (scope, request_id), requests = asked, self._node.replica.state.requests
-        ids = [request_id, *(f"{request_id}.0.{number}" for number in range(PARTS_MAX))]
-        return any(each in requests or f"{scope}/{each}" in requests for each in ids)
+        return whole_batches.is_recorded(self._node.replica.state, *asked)
