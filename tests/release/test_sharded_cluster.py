@@ -29,9 +29,9 @@ __all__ = ["issuer"]
 pytestmark = pytest.mark.parametrize("release", RELEASES[2:], ids=str)
 TEAMS = ("stays", "away", "moving")
 DOWNTIME_S = 7_200
+# Tocsin reads `time_ns`. `time` stays real, because gRPC computes deadlines from it.
 SHIFTED_CLOCK = """
 import time
-time.time = lambda real=time.time: real() + {0}
 time.time_ns = lambda real=time.time_ns: real() + {0} * 10**9
 """
 ADDRESS = re.compile(r"127\.1\.\d+\.\d+:(\d+)")
@@ -70,7 +70,6 @@ class Unpacked(Scratch):
 def cluster(tmp_path, release, issuer, monkeypatch):
     scratch = Unpacked(tmp_path, release, issuer)
     shift_s = scratch.shift_s
-    monkeypatch.setattr(time, "time", lambda real=time.time: real() + shift_s)
     monkeypatch.setattr(time, "time_ns", lambda real=time.time_ns: real() + shift_s * 10**9)
     try:
         yield ShardedCluster(scratch)
@@ -91,7 +90,13 @@ def assert_whole(cluster):
     assert found.keys() == {run["name"] for run in expected["runs"]}
     for old in expected["runs"]:
         kept = {key: value for key, value in old.items() if key != "stateReason"}
-        assert {key: found[old["name"]].get(key) for key in kept} == kept
+        assert without_new_keys(found[old["name"]], kept) == kept
+
+
+def without_new_keys(new, old):
+    if not (isinstance(new, dict) and isinstance(old, dict)):
+        return new
+    return {key: without_new_keys(new.get(key), old[key]) for key in old}
 
 
 async def assert_work_continues(cluster, admin):

@@ -40,7 +40,7 @@ class Issuer(ThreadingHTTPServer):
 
     def token(self, key=None, header=(), **claims):
         """A claim that is None is left out."""
-        key, now = key or self.key, int(time.time())
+        key, now = key or self.key, time.time_ns() // 10**9
         usual = {"iss": self.url, "aud": "tocsin", "sub": "ann-1", "iat": now, "exp": now + 300}
         usual |= {"email": "ann@example.com", "groups": ["team-red"]}
         payload = json.dumps({k: v for k, v in (usual | claims).items() if v is not None})
