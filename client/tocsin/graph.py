@@ -80,7 +80,7 @@ class GridCell:
         covering_run_count, covered_count: How many runs stand for several times, and how many times
             they cover in any period.
         blocked, blocked_by: Whether `run` waits for a time that needs repair, and the failed run.
-        by_due_time: `time` is the due time of a run that has no nominal time.
+        unscheduled: `time` is the due time of a run that has no nominal time.
     """
 
     state: str = ""
@@ -93,7 +93,7 @@ class GridCell:
     covered_count: int = 0
     blocked: bool = False
     blocked_by: str = ""
-    by_due_time: bool = False
+    unscheduled: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -118,14 +118,14 @@ class JobGrid:
     """The state of jobs by day or hour.
 
     Attributes:
-        columns: The start of each period, oldest first.
+        column_time: The start of each period, oldest first.
         end_time: The end of the last period.
         rows: Linked jobs are adjacent, and each follows its upstream jobs.
         truncated: `max_jobs` left out some jobs.
         read_time: The cluster's time when it read the states.
     """
 
-    columns: tuple[datetime, ...] = ()
+    column_time: tuple[datetime, ...] = ()
     end_time: datetime | None = None
     rows: tuple[GridRow, ...] = ()
     truncated: bool = False

@@ -30,4 +30,4 @@ async def test_the_command_prints_states_and_merged_times(team):
     ]
     whole_day = "--by hour --from 2027-01-02 --through 2027-01-02 --tz America/New_York"
     found = json.loads(team.tocsin(f"job grid team/merged {whole_day} -o json").stdout)
-    assert (found["columns"][0], len(found["columns"])) == ("2027-01-02T05:00:00Z", 24)
+    assert (found["columnTime"][0], len(found["columnTime"])) == ("2027-01-02T05:00:00Z", 24)

@@ -133,7 +133,7 @@ async def test_columns_follow_the_local_clock(p, zone, period, start, hours):
     first = datetime.fromisoformat(start)
     last = first + timedelta(hours=sum(hours), seconds=-1)
     found = await p.client.job_grid("none/", first, last, period=period, time_zone=zone)
-    bounds = [*found.columns, found.end_time]
+    bounds = [*found.column_time, found.end_time]
     assert bounds[0] == first
     assert [(end - begin) / timedelta(hours=1) for begin, end in pairwise(bounds)] == hours
 
@@ -152,7 +152,7 @@ async def test_limits(p, monkeypatch):
         found = await p.client.job_grid(name, max_jobs=most)
         assert ("".join(row.job[-1] for row in found.rows), found.truncated) == (jobs, truncated)
         assert {len(row.cells) for row in found.rows} == {30}
-    assert len((await p.client.job_grid("a", day(1) - timedelta(days=167))).columns) == 168
+    assert len((await p.client.job_grid("a", day(1) - timedelta(days=167))).column_time) == 168
     for options, message in [
         ({"from_time": day(1) - timedelta(days=168)}, "at most 168 days"),
         ({"from_time": day(2)}, "starts after its end"),

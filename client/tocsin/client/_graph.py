@@ -97,5 +97,5 @@ class GraphCalls(ServiceCalls):
             if not response.next_page_token or len(rows) >= max_jobs:
                 return replace(page, rows=tuple(rows))
             request.page_token = response.next_page_token
-            request.to_time.CopyFrom(response.grid.columns[-1])
-            request.from_time.CopyFrom(response.grid.columns[0])
+            request.to_time.CopyFrom(response.grid.column_time[-1])
+            request.from_time.CopyFrom(response.grid.column_time[0])

@@ -961,7 +961,7 @@ class JobGrid(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    COLUMNS_FIELD_NUMBER: _builtins.int
+    COLUMN_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
     TRUNCATED_FIELD_NUMBER: _builtins.int
@@ -969,7 +969,7 @@ class JobGrid(_message.Message):
     truncated: _builtins.bool
     """`max_jobs` left out some jobs."""
     @_builtins.property
-    def columns(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
+    def column_time(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
         """The start of each column, oldest first."""
 
     @_builtins.property
@@ -987,7 +987,7 @@ class JobGrid(_message.Message):
     def __init__(
         self,
         *,
-        columns: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
+        column_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
         end_time: _timestamp_pb2.Timestamp | None = ...,
         rows: _abc.Iterable[Global___GridRow] | None = ...,
         truncated: _builtins.bool = ...,
@@ -995,7 +995,7 @@ class JobGrid(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "read_time", b"read_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "end_time", b"end_time", "read_time", b"read_time", "rows", b"rows", "truncated", b"truncated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["column_time", b"column_time", "end_time", b"end_time", "read_time", b"read_time", "rows", b"rows", "truncated", b"truncated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1053,7 +1053,7 @@ class GridCell(_message.Message):
     TRUNCATED_FIELD_NUMBER: _builtins.int
     COVERING_RUN_COUNT_FIELD_NUMBER: _builtins.int
     COVERED_COUNT_FIELD_NUMBER: _builtins.int
-    BY_DUE_TIME_FIELD_NUMBER: _builtins.int
+    UNSCHEDULED_FIELD_NUMBER: _builtins.int
     BLOCKED_FIELD_NUMBER: _builtins.int
     BLOCKED_BY_FIELD_NUMBER: _builtins.int
     state: _builtins.str
@@ -1072,7 +1072,7 @@ class GridCell(_message.Message):
     """How many runs stand for several times, of which some are in this period."""
     covered_count: _builtins.int
     """How many times those runs cover, in any period."""
-    by_due_time: _builtins.bool
+    unscheduled: _builtins.bool
     """`time` is the due time of a run that has no nominal time."""
     blocked: _builtins.bool
     """`run` waits, directly or not, for a time that needs repair."""
@@ -1093,13 +1093,13 @@ class GridCell(_message.Message):
         truncated: _builtins.bool = ...,
         covering_run_count: _builtins.int = ...,
         covered_count: _builtins.int = ...,
-        by_due_time: _builtins.bool = ...,
+        unscheduled: _builtins.bool = ...,
         blocked: _builtins.bool = ...,
         blocked_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "by_due_time", b"by_due_time", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated", "unscheduled", b"unscheduled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

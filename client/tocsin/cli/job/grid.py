@@ -120,7 +120,7 @@ def _print(found: JobGrid, period: str, zone: tzinfo) -> None:
     if not found.rows:
         _output.note("no jobs")
         return
-    starts = [start.astimezone(zone) for start in found.columns]
+    starts = [start.astimezone(zone) for start in found.column_time]
     above, below = ("%b", "%d") if period == "day" else ("%b %d", "%H")
     names = [_output.safe("  " * min(row.level, 4) + row.job) for row in found.rows]
     width = max(len(str(zone)), *map(len, names))

@@ -72,10 +72,10 @@ def fill(
 ) -> Iterator[None]:
     """Adds the columns, and a row for each member."""
     for start_ms in bounds[:-1]:
-        put_time(proto.columns.add(), start_ms)
+        put_time(proto.column_time.add(), start_ms)
     put_time(proto.end_time, bounds[-1])
     put_time(proto.read_time, now_ms)
-    most = min(COUNTED_MAX, ALL_COUNTED_MAX // max(1, len(members) * len(proto.columns)))
+    most = min(COUNTED_MAX, ALL_COUNTED_MAX // max(1, len(members) * len(proto.column_time)))
     waiting: list[tuple[pb.GridCell, TimeState]] = []
     for member in _by_pipeline(members):
         job = member.job
@@ -141,6 +141,6 @@ def _summarise(
         first = min(worst, key=lambda each: (each.run is None, each.time_ms))
         put_time(cell.time, first.time_ms)
         if (run := states.stored_run(first)) is not None:
-            cell.run, cell.by_due_time = run.name, run.origin.period is None
+            cell.run, cell.unscheduled = run.name, run.origin.period is None
         cell.covering_run_count, cell.covered_count = len(covering), sum(covering.values())
     yield

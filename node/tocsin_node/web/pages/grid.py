@@ -94,8 +94,8 @@ def _request(view: View, name: str) -> overview_pb2.GetJobGridRequest:
 
 
 def _columns(view: View, found: overview_pb2.JobGrid) -> list[Column]:
-    starts = [each.ToDatetime(UTC).astimezone(view.zone) for each in found.columns]
-    ends = [each.ToDatetime(UTC) for each in (*found.columns[1:], found.end_time)]
+    starts = [each.ToDatetime(UTC).astimezone(view.zone) for each in found.column_time]
+    ends = [each.ToDatetime(UTC) for each in (*found.column_time[1:], found.end_time)]
     form = "%b %-d, %H:%M" if view.query("by") == "hour" else "%a %b %-d"
     return [Column(start, end, f"{start:{form}}") for start, end in zip(starts, ends, strict=True)]
 
@@ -120,7 +120,7 @@ def _link(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell
         return f"/jobs/{row.job}?{urlencode({'before': end, 'at': cell.time.ToJsonString()})}"
     if cell.count <= 1 or cell.covering_run_count:  # That run may belong to another column.
         return f"/runs/{cell.run}"
-    key = "due" if cell.by_due_time else "nominal"
+    key = "due" if cell.unscheduled else "nominal"
     return "/runs?" + urlencode({"job": row.job, "q": f"{key}>={_text(column.start)} {key}<{end}"})
 
 
