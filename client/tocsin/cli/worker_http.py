@@ -155,7 +155,7 @@ def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> 
 def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     import ssl  # noqa: PLC0415 - few commands need it
 
-    from tocsin.workers._tls import client_context  # noqa: PLC0415 - as above
+    from tocsin._transport.tls import client_context  # noqa: PLC0415 - as above
 
     try:
         context = client_context(ca)

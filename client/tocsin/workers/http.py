@@ -22,6 +22,7 @@ from typing import Any
 
 import httpcore
 
+from tocsin._transport.tls import client_context
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
@@ -32,7 +33,6 @@ from tocsin.worker._secrets import PART_LENGTH_MIN, Masker, Secrets, invalid_sec
 from tocsin.workers._addresses import AddressPolicy, AddressRefused
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_transport import Proxy, Response, Transport
-from tocsin.workers._tls import client_context
 from tocsin.workers.http_payload import (
     HANDLER,
     HttpPayload,

@@ -19,6 +19,7 @@ from typing import Any
 
 from tocsin import webhooks
 from tocsin._transport.channel import resolve
+from tocsin._transport.tls import client_context
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Permanent
@@ -29,7 +30,6 @@ from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations
 from tocsin.workers._messages import link_of
 from tocsin.workers._pacing import Pacer
-from tocsin.workers._tls import client_context
 from tocsin.workers.http import Proxy, merge_headers, run_http
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import HANDLER, QUEUE, NotifyPayload, NotifyPayloadError, Webhook
