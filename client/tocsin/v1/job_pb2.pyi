@@ -918,9 +918,14 @@ class Notify(_message.Message):
     JOBS_FIELD_NUMBER: _builtins.int
     AFTER_FAILURES_FIELD_NUMBER: _builtins.int
     SUMMARY_FIELD_NUMBER: _builtins.int
+    ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
     after_failures: _builtins.int
     """Send one DEAD_LETTER per streak, once this many runs of a job have failed in a row, and
     RECOVERED only after that. At most 10,000. Default: send every DEAD_LETTER.
+    """
+    all_namespaces: _builtins.bool
+    """Watch the jobs of every namespace, including future ones. Only an admin can set it, in the
+    namespace `admin` and without `jobs`. An update cannot turn it off. Default: false.
     """
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
@@ -945,10 +950,11 @@ class Notify(_message.Message):
         jobs: _abc.Iterable[_builtins.str] | None = ...,
         after_failures: _builtins.int = ...,
         summary: _duration_pb2.Duration | None = ...,
+        all_namespaces: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "events", b"events", "jobs", b"jobs", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "all_namespaces", b"all_namespaces", "events", b"events", "jobs", b"jobs", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
