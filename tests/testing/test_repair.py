@@ -353,9 +353,18 @@ async def test_the_next_repair_runs_what_a_cancelled_one_left_out_of_date(p, day
     await p.cluster.advance(30)
     assert (len(p.of("a")), p.of("b"), p.of("c")) == (days, [], [])
 
+    async def shown():
+        grid = await p.client.job_grid("c", day(1))
+        graph = await p.client.job_graph("c", day(1) + timedelta(hours=4))
+        cells = [{cell.state for cell in row.cells} for row in grid.rows]
+        assert cells == [{node.state} for node in graph.nodes]
+        return [node.state for node in graph.nodes]
+
+    assert await shown() == ["succeeded", "out_of_date", "out_of_date"]
     plan, after = await repaired(p, name, day(1))
     assert counts(plan) == {"a": {"succeeded": days}, "b": {"rerun": days}, "c": {"rerun": days}}
     assert (len(p.of("b")), len(p.of("c")), after.complete) == (days, days, True)
+    assert await shown() == ["succeeded"] * 3
     await repaired(p, name, day(1))
     assert p.ran == []
 

@@ -803,8 +803,9 @@ class GraphNode(_message.Message):
     """0 without an upstream job in the graph, otherwise one more than the highest of those."""
     state: _builtins.str
     """The first of these that one of its matching times has: `failed`, `cancelled`, `missed`,
-    `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs), `pending`, `unknown`,
-    `not_due`, `succeeded` or `excluded`. Otherwise `no_run`.
+    `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs), `pending`, `out_of_date`
+    (it succeeded, but a repair has yet to run it on repaired input), `unknown`, `not_due`,
+    `succeeded` or `excluded`. Otherwise `no_run`.
     """
     count: _builtins.int
     """How many times match. At most 2,000 are examined for a job, and 50,000 for the graph."""
@@ -1238,3 +1239,139 @@ class GetChildGridResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetChildGridResponse: _TypeAlias = GetChildGridResponse  # noqa: Y015
+
+@_typing.final
+class GetDurationsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PERIOD_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    @_builtins.property
+    def period(self) -> _duration_pb2.Duration:
+        """Only runs that ended within this time before now: 1 ms to 3,660 days. Default: all."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        period: _duration_pb2.Duration | None = ...,
+        stale_ok: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["period", b"period"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "period", b"period", "stale_ok", b"stale_ok"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDurationsRequest: _TypeAlias = GetDurationsRequest  # noqa: Y015
+
+@_typing.final
+class GetDurationsResponse(_message.Message):
+    """A run's duration is that of its last attempt, or for a parent, from its start to its end. Only
+    runs that succeeded or failed count, without those for which a trigger chose parts or hosts.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Group(_message.Message):
+        """Runs that ended one after another."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        FROM_TIME_FIELD_NUMBER: _builtins.int
+        TO_TIME_FIELD_NUMBER: _builtins.int
+        RUN_COUNT_FIELD_NUMBER: _builtins.int
+        FAILED_COUNT_FIELD_NUMBER: _builtins.int
+        P50_FIELD_NUMBER: _builtins.int
+        MAX_FIELD_NUMBER: _builtins.int
+        LONGEST_RUN_FIELD_NUMBER: _builtins.int
+        run_count: _builtins.int
+        """How many there are."""
+        failed_count: _builtins.int
+        """How many of them failed."""
+        longest_run: _builtins.str
+        """The full name of the run that took longest."""
+        @_builtins.property
+        def from_time(self) -> _timestamp_pb2.Timestamp:
+            """When the first of them ended."""
+
+        @_builtins.property
+        def to_time(self) -> _timestamp_pb2.Timestamp:
+            """When the last of them ended."""
+
+        @_builtins.property
+        def p50(self) -> _duration_pb2.Duration:
+            """Their median duration."""
+
+        @_builtins.property
+        def max(self) -> _duration_pb2.Duration:
+            """Their longest duration."""
+
+        def __init__(
+            self,
+            *,
+            from_time: _timestamp_pb2.Timestamp | None = ...,
+            to_time: _timestamp_pb2.Timestamp | None = ...,
+            run_count: _builtins.int = ...,
+            failed_count: _builtins.int = ...,
+            p50: _duration_pb2.Duration | None = ...,
+            max: _duration_pb2.Duration | None = ...,
+            longest_run: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "max", b"max", "p50", b"p50", "to_time", b"to_time"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_count", b"failed_count", "from_time", b"from_time", "longest_run", b"longest_run", "max", b"max", "p50", b"p50", "run_count", b"run_count", "to_time", b"to_time"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    GROUPS_FIELD_NUMBER: _builtins.int
+    P50_FIELD_NUMBER: _builtins.int
+    P90_FIELD_NUMBER: _builtins.int
+    P99_FIELD_NUMBER: _builtins.int
+    MAX_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    truncated: _builtins.bool
+    """The period has more than 10,000 finished runs, and only the newest 10,000 were examined."""
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetDurationsResponse.Group]:
+        """Up to 60 groups of nearly equal size, oldest first."""
+
+    @_builtins.property
+    def p50(self) -> _duration_pb2.Duration:
+        """The median duration of the runs that succeeded. Unset, like the next three, if none did."""
+
+    @_builtins.property
+    def p90(self) -> _duration_pb2.Duration:
+        """Their 90th percentile, by nearest rank."""
+
+    @_builtins.property
+    def p99(self) -> _duration_pb2.Duration:
+        """Their 99th percentile."""
+
+    @_builtins.property
+    def max(self) -> _duration_pb2.Duration:
+        """Their longest duration."""
+
+    def __init__(
+        self,
+        *,
+        groups: _abc.Iterable[Global___GetDurationsResponse.Group] | None = ...,
+        p50: _duration_pb2.Duration | None = ...,
+        p90: _duration_pb2.Duration | None = ...,
+        p99: _duration_pb2.Duration | None = ...,
+        max: _duration_pb2.Duration | None = ...,
+        truncated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99", "truncated", b"truncated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDurationsResponse: _TypeAlias = GetDurationsResponse  # noqa: Y015

@@ -71,6 +71,11 @@ class OverviewServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.FromString,
                 _registered_method=True)
+        self.GetDurations = channel.unary_unary(
+                '/tocsin.v1.OverviewService/GetDurations',
+                request_serializer=tocsin_dot_v1_dot_overview__pb2.GetDurationsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetDurationsResponse.FromString,
+                _registered_method=True)
 
 
 class OverviewServiceServicer(object):
@@ -129,6 +134,13 @@ class OverviewServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetDurations(self, request, context):
+        """Summarises how long a job's retained runs took.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_OverviewServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -166,6 +178,11 @@ def add_OverviewServiceServicer_to_server(servicer, server):
                     servicer.GetChildGrid,
                     request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.SerializeToString,
+            ),
+            'GetDurations': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDurations,
+                    request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetDurationsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_overview__pb2.GetDurationsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -359,6 +376,33 @@ class OverviewService(object):
             '/tocsin.v1.OverviewService/GetChildGrid',
             tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.SerializeToString,
             tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetDurations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.OverviewService/GetDurations',
+            tocsin_dot_v1_dot_overview__pb2.GetDurationsRequest.SerializeToString,
+            tocsin_dot_v1_dot_overview__pb2.GetDurationsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -53,6 +53,8 @@ class OverviewServiceStub:
     """
     GetChildGrid: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]
     """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
+    GetDurations: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetDurationsRequest, _overview_pb2.GetDurationsResponse]
+    """Summarises how long a job's retained runs took."""
 
 @_typing.type_check_only
 class OverviewServiceAsyncStub(OverviewServiceStub):
@@ -79,6 +81,8 @@ class OverviewServiceAsyncStub(OverviewServiceStub):
     """
     GetChildGrid: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]  # type: ignore[assignment]
     """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
+    GetDurations: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetDurationsRequest, _overview_pb2.GetDurationsResponse]  # type: ignore[assignment]
+    """Summarises how long a job's retained runs took."""
 
 class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
@@ -144,5 +148,13 @@ class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_overview_pb2.GetChildGridResponse, _abc.Awaitable[_overview_pb2.GetChildGridResponse]]:
         """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
+
+    @_abc_1.abstractmethod
+    def GetDurations(
+        self,
+        request: _overview_pb2.GetDurationsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_overview_pb2.GetDurationsResponse, _abc.Awaitable[_overview_pb2.GetDurationsResponse]]:
+        """Summarises how long a job's retained runs took."""
 
 def add_OverviewServiceServicer_to_server(servicer: OverviewServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -25,7 +25,7 @@ from tocsin_node.planning import graph, windows
 from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Judge
-from tocsin_node.planning.states import JobStates, TimeState
+from tocsin_node.planning.states import JobStates, TimeState, stale_times
 
 TIMES_MAX = 200_000  # examined by one survey
 PROBLEMS_MAX = 20  # listed per job: this many unsuccessful times, and this many unknown ones
@@ -208,7 +208,7 @@ class Survey:
         states, found = JobStates(self.state, job), Findings(job, not self.may_run(job.name))
         yield from states.load(first_ms, last_ms)
         awaited = self._awaited_failures(job, first_ms, last_ms)
-        abandoned = self._abandoned(job, first_ms, last_ms)
+        abandoned = stale_times(self.state, job, first_ms, last_ms)
         for shown in states.times(first_ms, last_ms):
             each = awaited.get(shown.time_ms, shown) if shown.state == "succeeded" else shown
             self._examined += 1
@@ -293,19 +293,6 @@ class Survey:
                 for time_ms, result in part.between(first_ms - 1, last_ms).items():
                     if result in (RunState.FAILED, RunState.CANCELLED):
                         found[time_ms] = TimeState(time_ms, result.name.lower())
-        return found
-
-    def _abandoned(self, job: Job, first_ms: int, last_ms: int) -> set[int]:
-        """The stale times of earlier repairs that no run has processed since.
-
-        Cancelling a repair, or one of its runs, leaves the old result of such a time in place.
-        """
-        found = set[int]()
-        for rerun in self.state.reruns.values():
-            if (part := rerun.of_job(job.name)) and part.stale and part.uid == job.uid:
-                for time_ms, result in part.between(first_ms - 1, last_ms).items():
-                    if result in (RunState.PENDING, RunState.CANCELLED) and part.is_stale(time_ms):
-                        found.add(time_ms)
         return found
 
     def _count(self, found: Findings, each: TimeState, *, is_stale: bool, judge: Judge) -> None:

@@ -49,6 +49,7 @@ ORDER = (
     "leased",
     "waiting",
     "pending",
+    "out_of_date",
     "unknown",
     "not_due",
     "succeeded",
@@ -106,6 +107,20 @@ def word(run: Run) -> str:
     return "waiting" if is_waiting else run.state.name.lower()
 
 
+def stale_times(state: State, job: Job, first_ms: int, last_ms: int) -> set[int]:
+    """The times that a repair must run on repaired input, and that no run has processed since.
+
+    Cancelling a repair, or one of its runs, leaves the old result of such a time in place.
+    """
+    found = set[int]()
+    for rerun in state.reruns.values():
+        if (part := rerun.of_job(job.name)) and part.stale and part.uid == job.uid:
+            for time_ms, result in part.between(first_ms - 1, last_ms).items():
+                if result in (RunState.PENDING, RunState.CANCELLED) and part.is_stale(time_ms):
+                    found.add(time_ms)
+    return found
+
+
 class JobStates:
     """The times of one job. After `load` it is a copy, which stays valid while the state changes.
 
@@ -134,6 +149,21 @@ class JobStates:
         except BadSchedule:
             self._parts = []
         self._singles.sort(key=_time)
+
+    def mark_out_of_date(self, first_ms: int, last_ms: int) -> Iterator[None]:
+        """After `load`, changes the state of the successes among the job's `stale_times`."""
+        if not (stale := stale_times(self._state, self._job, first_ms, last_ms)):
+            return
+        changed = {}
+        for count, time_ms in enumerate(stale):
+            for each in self.times(time_ms, time_ms):
+                if each.state == "succeeded":
+                    run = self.stored_run(each)
+                    changed[time_ms] = each._replace(state="out_of_date", run=run)
+            if count % TIMES_PER_STEP == 0:
+                yield
+        kept = [each for each in self._singles if each.time_ms not in changed]
+        self._singles = sorted([*kept, *changed.values()], key=_time)
 
     def stored_run(self, each: TimeState) -> Run | None:
         """The run that decides a time as it is now, if it is still stored."""

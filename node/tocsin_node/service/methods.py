@@ -196,6 +196,9 @@ _ROWS = (
         "OverviewService/GetChildGrid", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
     Method(
+        "OverviewService/GetDurations", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
+    ),
+    Method(
         "WorkerService/Session",
         Effect.WRITE,
         Route.LEADER_STREAM,

@@ -32,12 +32,13 @@ _STATES = {
     "retry_wait": ("R", "retrying", "yellow"),
     "leased": (">", "running", "blue"),
     "pending": ("~", "pending", None),
+    "out_of_date": ("O", "out of date", "yellow"),
     "not_due": ("_", "not due", None),
     "unknown": ("?", "unknown", None),
     "excluded": ("-", "excluded", None),
     "": (".", "nothing scheduled", None),
 }
-_TO_REPAIR = ("failed", "cancelled", "missed", "skipped")
+_TO_REPAIR = ("failed", "cancelled", "missed", "skipped", "out_of_date")
 _TIME = Parsed("time", parse_instant)
 
 

@@ -146,6 +146,7 @@ def _results(
         return
     states = JobStates(state, member.job)
     yield from states.load(*span)
+    yield from states.mark_out_of_date(*span)
     for count, each in enumerate(islice(states.times(*span), most + 1), start=1):
         results.append(each._replace(run=states.stored_run(each)))
         if count % TIMES_PER_STEP == 0:

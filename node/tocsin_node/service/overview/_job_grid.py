@@ -82,7 +82,9 @@ def fill(
         row = proto.rows.add(job=job.name, level=member.level)
         row.scheduled = bool(job.template.schedules)
         states = JobStates(state, job)
-        yield from states.load(bounds[0], min(bounds[-1] - 1, now_ms))
+        span = bounds[0], min(bounds[-1] - 1, now_ms)
+        yield from states.load(*span)
+        yield from states.mark_out_of_date(*span)
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
             yield from _summarise(row.cells.add(), states, stretches, waiting)

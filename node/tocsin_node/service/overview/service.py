@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Job
+from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import instants_of
 from tocsin_node.planning.graph import Graph, Member, sort_members
@@ -30,7 +30,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.overview import _graph, _grid, _job_grid, _timeline
+from tocsin_node.service.overview import _durations, _graph, _grid, _job_grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
@@ -42,6 +42,7 @@ from tocsin_node.service.stalls.service import Stalls
 NAMES_AT_ONCE = 250
 RECENT_RUNS = 10
 SEARCH_MS = 2_000
+PERIOD_MS_MAX = 3_660 * DAY_MS
 
 
 class OverviewService(ServiceBase):
@@ -204,6 +205,22 @@ class OverviewService(ServiceBase):
         await self._fresh(request.stale_ok, context)
         state, response = self._replica.state, pb.GetChildGridResponse()
         await self._slices.begin().run(_grid.fill(response, state, require_job(state, name)))
+        return response
+
+    async def GetDurations(  # noqa: N802
+        self, request: pb.GetDurationsRequest, context: CallContext
+    ) -> pb.GetDurationsResponse:
+        faults, since_ms = Violations(), 0
+        name = admission.job_name(request.name, "name", faults)
+        if request.HasField("period"):
+            since_ms = self._replica.clock.now_ms() - admission.duration_ms(
+                request.period, "period", faults, least=1, most=PERIOD_MS_MAX
+            )
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        state, response = self._replica.state, pb.GetDurationsResponse()
+        steps = _durations.fill(response, state, require_job(state, name), since_ms=since_ms)
+        await self._slices.begin().run(steps)
         return response
 
     async def _scan(

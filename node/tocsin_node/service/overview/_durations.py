@@ -1,0 +1,85 @@
+"""Summarises how long the retained runs of one job took."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import islice, pairwise
+from typing import NamedTuple
+
+from tocsin.v1 import overview_pb2 as pb
+from tocsin_node.core.model import Job, Run, RunState
+from tocsin_node.core.store.state import State
+from tocsin_node.service._convert import put_time
+
+RUNS_MAX = 10_000
+GROUPS_MAX = 60
+
+
+class _Sample(NamedTuple):
+    duration_ms: int
+    end_ms: int
+    run: str
+    failed: bool
+
+
+def fill(
+    response: pb.GetDurationsResponse, state: State, job: Job, *, since_ms: int
+) -> Iterator[None]:
+    """Fills in the summary. It yields after each run, so that the caller can pause."""
+    samples = []
+    for count, run in enumerate(_newest_finished(state, job)):
+        if (end_ms := run.end_time_ms) is None or end_ms < since_ms:
+            break
+        if count == RUNS_MAX:
+            response.truncated = True
+            break
+        if (duration_ms := _duration_ms(run, end_ms)) is not None:
+            samples.append(_Sample(duration_ms, end_ms, run.name, run.state is RunState.FAILED))
+        yield
+    if not samples:
+        return
+    samples.reverse()
+    groups = min(GROUPS_MAX, len(samples))
+    for start, end in pairwise(at * len(samples) // groups for at in range(groups + 1)):
+        _fill_group(response.groups.add(), samples[start:end])
+        yield
+    if succeeded := sorted(each.duration_ms for each in samples if not each.failed):
+        fields = {50: response.p50, 90: response.p90, 99: response.p99, 100: response.max}
+        for percent, field in fields.items():
+            field.FromMilliseconds(_percentile(succeeded, percent))
+
+
+def _newest_finished(state: State, job: Job) -> Iterator[Run]:
+    """The finished runs, newest first, without those that are evicted or retried meanwhile."""
+    if (own := state.run_indexes.get(job.name)) is None:
+        return iter(())
+    index = state.index
+    lists = [list(islice(reversed(names), RUNS_MAX + 1)) for names in (own.done, own.failed)]
+    runs = (filter(None, map(state.runs.get, names)) for names in lists)
+    unchanged = ((run for run in each if 0 < run.end_index <= index) for each in runs)
+    return merge(*unchanged, key=lambda run: -run.end_index)
+
+
+def _duration_ms(run: Run, end_ms: int) -> int | None:
+    stage = run.stage
+    if stage.state is RunState.CANCELLED or run.origin.only:
+        return None
+    if stage.family is not None:
+        return end_ms - stage.family.start_time_ms if stage.family.start_time_ms else None
+    last = stage.attempts[-1] if stage.attempts else None
+    return None if last is None else last.end_time_ms - last.start_time_ms
+
+
+def _fill_group(group: pb.GetDurationsResponse.Group, samples: Sequence[_Sample]) -> None:
+    longest = max(samples)
+    put_time(group.from_time, samples[0].end_ms)
+    put_time(group.to_time, samples[-1].end_ms)
+    group.run_count, group.failed_count = len(samples), sum(each.failed for each in samples)
+    group.p50.FromMilliseconds(_percentile(sorted(each.duration_ms for each in samples), 50))
+    group.max.FromMilliseconds(longest.duration_ms)
+    group.longest_run = longest.run
+
+
+def _percentile(ordered: Sequence[int], percent: int) -> int:
+    return ordered[(len(ordered) * percent - 1) // 100]
