@@ -1,12 +1,16 @@
 """What the commands say and do when single sign-on goes wrong, or a team leaves."""
 
 import asyncio
+import json
+import time
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
 from tests.support.api import refusal
 from tests.support.issuer import bind, issuer, sign_in, site
+from tocsin._transport import oidc
 from tocsin._transport.credentials import login_path
 from tocsin.access import Binding
 from tocsin.cli import cli
@@ -81,3 +85,42 @@ async def test_a_refusal_names_the_mistake_in_the_settings(site, issuer):
         ({"iss": issuer.url + "/"}, f"which has {issuer.url}; they must match exactly"),
     ):
         assert text in (await refusal(sign_in(site.teams, issuer.token(**claims)))).message
+
+
+async def test_several_audiences_are_refused_for_the_missing_authorized_party(site, issuer):
+    refused = await refusal(sign_in(site.teams, issuer.token(aud=["api", "tocsin"])))
+    assert "it has several audiences, so its azp claim must be tocsin" in refused.message
+    assert await sign_in(site.teams, issuer.token(aud=["api", "tocsin"], azp="tocsin"))
+
+
+def test_keys_are_fetched_from_a_server_that_offers_only_their_own_media_type(issuer):
+    issuer.keys_type = "application/jwk-set+json"
+    (key,) = oidc.Provider(oidc.App("pods", issuer.url, "tocsin")).keys()["keys"]
+    assert key["kid"] == issuer.key.kid
+
+
+def test_the_device_flow_uses_pkce_and_slows_down_while_the_provider_is_down(issuer, monkeypatch):
+    waits, answer = [], issuer.answer
+
+    def sleep(seconds):
+        waits.append(seconds)
+        is_up = len(waits) > 5
+        issuer.status, issuer.answer = (200, answer) if is_up else (504, lambda *_: {})
+
+    monkeypatch.setattr(oidc, "time", SimpleNamespace(sleep=sleep, monotonic=time.monotonic))
+    token = oidc.Provider(oidc.App("corp", issuer.url, "tocsin")).device_flow(lambda *_: None)
+    assert [token] == issuer.issued
+    assert waits == [5, 10, 20, 40, 60, 60]
+
+
+async def test_doctor_warns_about_bindings_by_email_address(site):
+    async def warnings():
+        result = await run("doctor", "-o", "json", "--credentials", site.cluster.admin_file)
+        findings = json.loads(result.stdout)["findings"]
+        return [(e["subject"], e["level"]) for e in findings if e["check"] == "bindings"]
+
+    assert await warnings() == []
+    await bind(site.teams, Binding("ann", "corp", ["admin"], claims={"email": "ann@example.com"}))
+    verified = {"email": "bob@example.com", "email_verified": "true"}
+    await bind(site.teams, Binding("bob", "corp", ["admin"], claims=verified))
+    assert await warnings() == [("ann", "warning")]

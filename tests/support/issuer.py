@@ -32,6 +32,7 @@ class Issuer(ThreadingHTTPServer):
         self.discovery = {}  # overrides
         self.requests, self.codes, self.issued = [], {}, []
         self.status = 200
+        self.keys_type = "application/json"  # A request that does not accept it gets 406.
         self.responding = threading.Event()
         self.responding.set()
 
@@ -60,8 +61,13 @@ class Issuer(ThreadingHTTPServer):
             return {"keys": [self.key.as_dict(private=False)]}
         if path == "/job-token":
             return {"value": self.token(aud=form["audience"], **JOB)}
+        if path == "/device":  # It requires PKCE, as Keycloak can, and the user agrees at once.
+            if form.get("code_challenge_method") != "S256":
+                return {"error": "invalid_request"}
+            self.codes[code := secrets.token_hex()] = {"nonce": None, **form}, {}
+            return {"device_code": code, "user_code": "ABCD", "verification_uri": self.url}
         if path == "/token":
-            query, claims = self.codes.pop(form["code"], ({}, {}))
+            query, claims = self.codes.pop(form.get("code") or form["device_code"], ({}, {}))
             proof = base64.urlsafe_b64encode(
                 hashlib.sha256(form["code_verifier"].encode()).digest()
             )
@@ -73,6 +79,7 @@ class Issuer(ThreadingHTTPServer):
             "jwks_uri": f"{self.url}/keys",
             "authorization_endpoint": f"{self.url}/authorize",
             "token_endpoint": f"{self.url}/token",
+            "device_authorization_endpoint": f"{self.url}/device",
         } | self.discovery
 
     def settings(self):
@@ -97,7 +104,10 @@ class _Handler(BaseHTTPRequestHandler):
         issuer.requests.append(url.path)
         issuer.responding.wait()
         answer = issuer.answer(url.path, dict(parse_qsl(body or url.query)))
-        self.send_response(400 if "error" in answer else issuer.status)
+        if url.path == "/keys" and issuer.keys_type not in self.headers["Accept"]:
+            self.send_response(406)
+        else:
+            self.send_response(400 if "error" in answer else issuer.status)
         self.end_headers()
         self.wfile.write(json.dumps(answer).encode())
 

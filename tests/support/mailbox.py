@@ -9,7 +9,7 @@ from tocsin_node.runtime.ports import free_ports
 
 
 @contextmanager
-def mailbox(refused=()):
+def mailbox(refused=(), tls=None):
     """Yields the server's Apprise URL and the list of envelopes that it receives."""
     received = []
 
@@ -30,9 +30,10 @@ def mailbox(refused=()):
         port,
         ready_timeout=30,
         server_hostname="localhost",
+        tls_context=tls,
     )
     server.start()
     try:
-        yield f"mailto://127.0.0.1:{port}", received
+        yield f"mailto{'s' if tls else ''}://127.0.0.1:{port}", received
     finally:
         server.stop()

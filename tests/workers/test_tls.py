@@ -1,4 +1,4 @@
-"""The built-in workers accept the same certificates on every version of Python."""
+"""Sign-on and the built-in workers accept the same certificates on every version of Python."""
 
 import ipaddress
 import ssl
@@ -6,12 +6,16 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
+import urllib3
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.http_site import Site
-from tocsin import AttemptFailed
+from tests.support.http_site import Site, reply
+from tests.support.mailbox import mailbox
+from tests.workers.test_notify import deliver
+from tocsin import AttemptFailed, Unavailable
+from tocsin._transport import oidc
 from tocsin.cli.worker_http import _tls
 from tocsin.testing import run_handler
 from tocsin.workers.http import AddressPolicy, run_http
@@ -26,14 +30,18 @@ PEM = serialization.Encoding.PEM
     ids=["python3.11", "python3.13"],
 )
 def python_defaults(request, monkeypatch):
-    create = ssl.create_default_context
+    def set_flags(module, name):
+        create = getattr(module, name)
 
-    def with_flags(*args, **kwargs):
-        context = create(*args, **kwargs)
-        context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | request.param
-        return context
+        def with_flags(*args, **kwargs):
+            context = create(*args, **kwargs)
+            context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | request.param
+            return context
 
-    monkeypatch.setattr(ssl, "create_default_context", with_flags)
+        monkeypatch.setattr(module, name, with_flags)
+
+    set_flags(ssl, "create_default_context")
+    set_flags(urllib3.connection, "create_urllib3_context")
 
 
 def issue(path, issuer=None, address=None):
@@ -53,11 +61,15 @@ def issue(path, issuer=None, address=None):
     return name, key
 
 
-def call(folder, *, signer, tls, address="127.0.0.1"):
+def server_context(folder, signer, address="127.0.0.1"):
     issue(folder / "site", signer, address)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder / "site")
-    with closing(Site(server)) as site:
+    return server
+
+
+def call(folder, *, signer, tls, address="127.0.0.1"):
+    with closing(Site(server_context(folder, signer, address))) as site:
         payload, policy = HttpPayload(url=site.url), AddressPolicy(allow_private=True)
         return run_handler(lambda ctx: run_http(ctx, payload, policy=policy, tls=tls)).result
 
@@ -78,3 +90,44 @@ def test_an_intermediate_ca_vouches_only_for_its_own_certificates(tmp_path):
         call(tmp_path, signer=root, tls=tls)
     with pytest.raises(AttemptFailed, match="mismatch"):
         call(tmp_path, signer=team, tls=tls, address="127.0.0.2")
+
+
+def fetch_from_provider(folder, server, ca):
+    with closing(Site(server)) as site:
+        site.default = reply(200, b"{}")
+        oidc.fetch(site.url, ca_file=str(ca))
+        return site.requests
+
+
+def send_to(folder, url):
+    (folder / "urls/team").mkdir(mode=0o700, parents=True, exist_ok=True)
+    (folder / "urls/team/ops").write_text(url)
+    deliver({"destination": "ops"}, destinations_dir=folder / "urls")
+
+
+def send_to_chat(folder, server, ca):
+    with closing(Site(server)) as site:
+        send_to(folder, f"jsons://127.0.0.1:{site.port}/hook")
+        return site.requests
+
+
+def send_mail(folder, server, ca):
+    with mailbox(tls=server) as (url, received):
+        send_to(folder, f"{url}?from=tocsin@example.com&to=ops@example.com")
+        return received
+
+
+@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # imported by Apprise
+@pytest.mark.parametrize("connect", [fetch_from_provider, send_to_chat, send_mail])
+def test_sign_on_and_destinations_accept_the_same_authorities(tmp_path, monkeypatch, connect):
+    def trusting(name, signer):
+        for variable in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):
+            monkeypatch.setenv(variable, str(tmp_path / name))
+        return connect(tmp_path, server_context(tmp_path, signer), tmp_path / name)
+
+    root = issue(tmp_path / "root")
+    team = issue(tmp_path / "team", root)
+    assert len(trusting("root", root)) == 1
+    assert len(trusting("team", team)) == 1
+    with pytest.raises((AttemptFailed, Unavailable), match="CERTIFICATE_VERIFY_FAILED"):
+        trusting("team", root)

@@ -12,7 +12,6 @@ import http.client
 import json
 import re
 import secrets
-import ssl
 import time
 import urllib.error
 import urllib.request
@@ -23,11 +22,13 @@ from urllib.parse import urlencode, urlsplit
 
 from tocsin._transport.addresses import is_loopback, join_address
 from tocsin._transport.credentials import Credentials
+from tocsin._transport.tls import client_context
 from tocsin.errors import ConfigError, NotAllowed, Unavailable
 
 TIMEOUT_S = 5.0
 RESPONSE_BYTES_MAX = 1024 * 1024
 DEVICE_WAIT_MAX_S = 1800
+DEVICE_INTERVAL_MAX_S = 60
 
 _URL = re.compile(r"[!-~]{1,2000}")
 
@@ -111,7 +112,6 @@ class Provider:
         return str(url)
 
     def authorization_url(self, flow: CodeFlow, redirect_uri: str) -> str:
-        challenge = base64.urlsafe_b64encode(hashlib.sha256(flow.verifier.encode()).digest())
         query = {
             "response_type": "code",
             "client_id": self._app.audience,
@@ -119,8 +119,7 @@ class Provider:
             "scope": " ".join(self._app.scopes),
             "state": flow.state,
             "nonce": nonce_of(flow.nonce_secret),
-            "code_challenge": challenge.decode().rstrip("="),
-            "code_challenge_method": "S256",
+            **_pkce_challenge(flow.verifier),
         }
         url = self.endpoint("authorization_endpoint")
         return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
@@ -144,12 +143,15 @@ class Provider:
 
     def device_flow(self, show: Callable[[str, str], None]) -> str:
         """Calls `show` with a URL and a code, and returns the ID token once the user has agreed."""
-        begun = self._post("device_authorization_endpoint", scope=" ".join(self._app.scopes))
+        verifier, scope = secrets.token_urlsafe(), " ".join(self._app.scopes)
+        begun = self._post(
+            "device_authorization_endpoint", scope=scope, **_pkce_challenge(verifier)
+        )
         url = begun.get("verification_uri", begun.get("verification_url"))
         if not (is_secure_url(url) and begun.get("device_code") and begun.get("user_code")):
             raise _refusal(begun)
         show(str(url), str(begun["user_code"]))
-        interval_s = _seconds(begun.get("interval"), default=5, most=60)
+        interval_s = _seconds(begun.get("interval"), default=5, most=DEVICE_INTERVAL_MAX_S)
         wait_s = _seconds(begun.get("expires_in"), default=600, most=DEVICE_WAIT_MAX_S)
         deadline = time.monotonic() + wait_s
         while time.monotonic() < deadline:
@@ -159,8 +161,11 @@ class Provider:
                     "token_endpoint",
                     grant_type="urn:ietf:params:oauth:grant-type:device_code",
                     device_code=str(begun["device_code"]),
+                    code_verifier=verifier,
                 )
             except Unavailable:
+                # RFC 8628, section 3.5. A longer interval that the provider asked for is kept.
+                interval_s = max(interval_s, min(2 * interval_s, DEVICE_INTERVAL_MAX_S))
                 if time.monotonic() + interval_s >= deadline:
                     raise
                 continue
@@ -186,7 +191,8 @@ def fetch(
     ca_file: str | None = None,
 ) -> dict[str, Any]:
     """Returns a JSON object; for a form, also an OAuth error. It follows no redirect."""
-    headers = {"Accept": "application/json", "User-Agent": "tocsin"}
+    # Kubernetes serves its keys only as the second type.
+    headers = {"Accept": "application/json, application/jwk-set+json", "User-Agent": "tocsin"}
     if bearer:
         headers["Authorization"] = f"Bearer {bearer}"
     body, shown = None if form is None else urlencode(form).encode(), url.partition("?")[0]
@@ -197,8 +203,7 @@ def fetch(
         if url.startswith("http:"):
             opener.add_handler(urllib.request.HTTPHandler())
         else:
-            context = ssl.create_default_context(cafile=ca_file)
-            opener.add_handler(urllib.request.HTTPSHandler(context=context))
+            opener.add_handler(urllib.request.HTTPSHandler(context=client_context(ca_file)))
         request = urllib.request.Request(url, body, headers)  # noqa: S310 - only HTTP has a handler
         with opener.open(request, timeout=TIMEOUT_S) as response:
             while chunk := response.read1(65536):
@@ -226,6 +231,11 @@ def quoted(value: object, length: int = 200) -> str:
 
 def refused(message: str) -> NotAllowed:
     return NotAllowed(message, reason="SIGN_IN_REFUSED")
+
+
+def _pkce_challenge(verifier: str) -> dict[str, str]:
+    digest = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest())
+    return {"code_challenge": digest.decode().rstrip("="), "code_challenge_method": "S256"}
 
 
 def _id_token(answer: Mapping[str, Any]) -> str:

@@ -10,6 +10,7 @@ import functools
 import hashlib
 import logging
 import re
+import ssl
 from collections.abc import Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from tocsin._transport.tls import accept_private_cas
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Overloaded
 from tocsin.worker._secrets import Masker, Secrets, namespace_of, url_parts
@@ -67,6 +69,7 @@ class Destinations:
         logger.setLevel(logging.DEBUG)
         logger.addFilter(_explains_failure)
         _watch_responses()
+        _adjust_tls()
 
     def send(self, context: Context, name: str) -> dict[str, Any]:
         """Sends the attempt's event. Raises AttemptFailed."""
@@ -175,6 +178,22 @@ def _track_recipients(service: Any, earlier: Sequence[str], delivered: list[str]
             delivered.append(digest(key))
 
     service.is_delivered, service.mark_delivered = skip, mark
+
+
+@functools.cache
+def _adjust_tls() -> None:
+    """Gives Apprise's connections the TLS settings of the other workers. It has no hook for them.
+
+    Connections from other threads are not affected.
+    """
+    wrap_socket = ssl.SSLContext.wrap_socket
+
+    def adjusted(context: ssl.SSLContext, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        if _outcome.get() is not None:
+            accept_private_cas(context)
+        return wrap_socket(context, *args, **kwargs)
+
+    ssl.SSLContext.wrap_socket = adjusted  # type: ignore[method-assign,assignment]
 
 
 @functools.cache

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from shlex import quote
 
+from tocsin.access import Binding
 from tocsin.cli._health import Health
 from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
 from tocsin.shards import Shard, ShardState
@@ -158,6 +159,14 @@ def admins(reports: Sequence[NodeDiagnostics]) -> Iterator[Finding]:
 def _certificates(pem: str) -> frozenset[str]:
     parts = pem.split("-----BEGIN CERTIFICATE-----")[1:]
     return frozenset("".join(part.partition("-----")[0].split()) for part in parts)
+
+
+def bindings(found: Iterable[Binding]) -> Iterator[Finding]:
+    message = "matches the claim email, which some providers, such as Entra ID, do not verify"
+    fix = 'match a group or the claim sub instead, or add the claim email_verified: "true"'
+    for each in found:
+        if "email" in each.claims and each.claims.get("email_verified") != "true":
+            yield Finding("bindings", each.name, message, Level.WARNING, fix)
 
 
 def quorum(health: Health) -> Iterator[Finding]:

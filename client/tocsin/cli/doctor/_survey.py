@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import time
 from collections.abc import Iterator, Mapping
@@ -65,6 +66,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     if health.best.shard_count > 1:
         yield from _survey_shards(settings, health, visited)
     if leader:
+        yield from _survey_bindings(settings)
         yield from _survey_work(settings)
 
 
@@ -84,6 +86,13 @@ def _survey_shards(
             pinned = {name: replace(node, shard=shard.id) for name, node in nodes.items()}
             for each in _compare_states(settings, pinned, shard.leader_id):
                 yield replace(each, subject=f"{each.subject} in shard {shard.id}")
+
+
+def _survey_bindings(settings: Settings) -> Iterator[Finding]:
+    """Only an admin may read the bindings, and other checks report an unreachable cluster."""
+    with settings.client() as client, contextlib.suppress(ApiError):
+        if client.list_issuers():
+            yield from _checks.bindings(client.get_access().bindings)
 
 
 def _survey_work(settings: Settings) -> Iterator[Finding]:

@@ -103,6 +103,9 @@ class IdToken:
             is_ours = len(audiences) == 1 or self.claims.get("azp") == each.audience
             if each.audience in audiences and is_ours:
                 return each
+        if listed := [each.audience for each in same if each.audience in audiences]:
+            why = f"it has several audiences, so its azp claim must be {' or '.join(listed)}"
+            raise _refused("audience", f"{why}; request a token for that audience alone")
         expected = " or ".join(each.audience for each in same)
         raise _refused("audience", f"its audience is {quoted(named)}, not {expected}")
 
