@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.support.api import until
+from tests.support.api import DEADLINE_S, until
 from tests.support.shards import sharded
 from tocsin import Job
 from tocsin._platform import memory
@@ -108,10 +108,9 @@ async def test_namespaces_whose_first_write_was_lost_can_leave_their_shard(tmp_p
     async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
         for name in "alone", "tied1", "tied2":
             await cluster.execute(0, c.PlaceNamespace(name, 1))
-        for shard in 0, 1:
-            for name in "tied1", "tied2":
-                policy = NamespacePolicy(name, fence_prefixes=("db/",))
-                (await cluster.state(shard)).access.put(policy)
+        for name in "tied1", "tied2":
+            (await cluster.state(0)).access.put(NamespacePolicy(name, fence_prefixes=("db/",)))
+        assert await (await cluster.leader()).shards.copies.behind(1, timeout_s=DEADLINE_S) == []
         planned = await client.move_namespaces(["tied1"], to=0, validate_only=True)
         assert planned.namespaces == ("tied1", "tied2")
         plan = await client.plan_balance(empty_shards=[1])

@@ -107,6 +107,7 @@ async def test_a_worker_starts_at_another_shard_while_home_is_down(tmp_path):
             await cluster.stop_shard(1)
             await cluster.start_shard(0)
             await until(lambda: "s0" in counting.order)
+            await cluster.start_shard(1)  # The drain waits for it if it has not confirmed a report.
 
 
 async def test_a_worker_that_reaches_only_one_port_serves_every_shard(tmp_path, monkeypatch):
