@@ -9,6 +9,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._display import summary
+from tocsin._specs.subscription_defaults import (
+    ATTEMPT_TIMEOUT,
+    ATTEMPTS,
+    INITIAL_BACKOFF,
+    MAX_BACKOFF,
+)
 from tocsin._specs.subscription_words import event_names, option_words, watches_only_alarms
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
@@ -33,11 +39,6 @@ from tocsin.workers.notify_payload import (
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Retries for about 30 hours, so that a notification survives a long outage of its receiver.
-ATTEMPTS = 40
-INITIAL_BACKOFF = timedelta(seconds=5)
-MAX_BACKOFF = timedelta(hours=1)
-ATTEMPT_TIMEOUT = timedelta(minutes=5)
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
 _DEFAULT_EVENTS = "all but attempt_failed and alarms"
