@@ -58,7 +58,7 @@ OWN = (
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
-    commands.RepairTimes,
+    commands.RepairTimes, commands.ReportIncident,
 )  # fmt: skip
 
 

@@ -19,10 +19,12 @@ from tests.core.test_machine import FIRST, SECOND
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.access import NamespacePolicy, SignInSession, Token
+from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.model import (
     AttemptOutcome,
     ByteLimits,
     CalendarSpec,
+    Incident,
     JobSpec,
     Overlap,
     RetryPolicy,
@@ -172,6 +174,7 @@ EndSessions                        | = | = | = | = | = | = | = | =
 RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
 ReportAlarms                       | again | again | again | again | again | again | again | again
+ReportIncident                     | again | again | again | again | again | again | again | again
 SetByteLimits                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
@@ -584,6 +587,9 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "RecordAction": lambda m: c.RecordAction(m.request(), "n1"),
     "UseSchema": lambda m: c.UseSchema(1),
     "ReportAlarms": lambda m: c.ReportAlarms("clock", 1, "off"),
+    "ReportIncident": lambda m: c.ReportIncident(
+        IncidentStep.END, "default/ops", 1, Incident("1", "held", "", "", "", ("a/b",), 1, 1, 0), ()
+    ),
     "SetByteLimits": lambda m: c.SetByteLimits(ByteLimits(2**20, 2**20, 2**20)),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

@@ -10,7 +10,8 @@ import pytest
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
-from tocsin_node.service.stalls import diagnosis, service, survey
+from tocsin_node.leader.stalls import diagnosis
+from tocsin_node.service.stalls import service, survey
 
 
 @pytest.fixture
@@ -181,7 +182,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         }
         return suspects(SimpleNamespace(dependants={}, needed_by={}, **indexes), *rest)
 
-    monkeypatch.setattr(survey, "COPY_MAX", 1, raising=False)
+    monkeypatch.setattr("tocsin_node.leader.stalls.suspects.COPY_MAX", 1)
     monkeypatch.setattr(survey, "NAMES_PER_STEP", 2, raising=False)
     monkeypatch.setattr(survey, "suspects", guarded)
     assert await client.list_stalls() == expected

@@ -174,6 +174,7 @@ def view(state, namespace):
         },
         "evicted": own(state.retention.evicted),
         "halts": own(state.transfers.halts),
+        "incidents": state.incidents.within(namespace),
         **{
             name: own(getattr(state, name))
             for name in ("pauses", "deadlines", "streaks", "reported", "dropped_events")

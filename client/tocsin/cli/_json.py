@@ -69,6 +69,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Explanation: job_pb2.Explanation,
     types.ExplanationStep: job_pb2.ExplanationStep,
     types.Event: run_pb2.Event,
+    types.Incident: run_pb2.Incident,
     types.Fence: fence_pb2.Fence,
     types.Fire: job_pb2.PreviewFireTimesResponse.Fire,
     types.Host: worker_pb2.Host,

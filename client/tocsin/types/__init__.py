@@ -30,7 +30,7 @@ from tocsin.types._enums import (
     NodeRole,
     QueueKind,
 )
-from tocsin.types._jobs import RetryPolicy, After, Notify, Event, JobAlert, Job, Applied
+from tocsin.types._jobs import RetryPolicy, After, Notify, Incident, Event, JobAlert, Job, Applied
 from tocsin.types._runs import (
     AttemptError,
     ProcessExit,
@@ -81,6 +81,7 @@ __all__ = [
     "Fence",
     "Fire",
     "Host",
+    "Incident",
     "ItemResult",
     "Job",
     "JobAlert",

@@ -118,6 +118,8 @@ class EventKind(enum.StrEnum):
         ALARM_RAISED: The cluster has a new alarm. Only an admin can subscribe to it.
         ALARM_CLEARED: The last alarm of a kind has ended. Only an admin can subscribe to it.
         SUMMARY: Several events, collected because of `Notify.summary`. It cannot be subscribed to.
+        BLOCKED: A cause has blocked some jobs for 60 seconds; see `Event.incident`.
+        UNBLOCKED: That cause blocks no job any longer.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -131,6 +133,8 @@ class EventKind(enum.StrEnum):
     ALARM_RAISED = "ALARM_RAISED"
     ALARM_CLEARED = "ALARM_CLEARED"
     SUMMARY = "SUMMARY"
+    BLOCKED = "BLOCKED"
+    UNBLOCKED = "UNBLOCKED"
 
 
 class AttemptOutcome(enum.StrEnum):

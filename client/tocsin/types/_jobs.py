@@ -63,7 +63,8 @@ class Notify:
     """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: The kinds of event. If empty, all except ATTEMPT_FAILED and alarms.
+        events: The kinds of event. If empty, all except ATTEMPT_FAILED, BLOCKED, UNBLOCKED and
+            alarms.
         jobs: Jobs in the subscription's namespace. If empty, all of them.
         after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
             a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
@@ -79,6 +80,36 @@ class Notify:
     def __post_init__(self) -> None:
         object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
         object.__setattr__(self, "jobs", items(self.jobs))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Incident:
+    """One cause that blocks jobs, as it was when a subscription was sent BLOCKED.
+
+    Attributes:
+        id: The same in a BLOCKED event and in the UNBLOCKED event that ends it.
+        kind: The kind of cause, as in `Stall.kind`.
+        subject: The queue, namespace or job that needs attention. Empty if the subscription may not
+            see it.
+        message: A description of the cause.
+        fix: A command or action that removes it.
+        jobs: The names of up to 10 of the blocked jobs.
+        job_count: The number of blocked jobs that the subscription watches.
+        run_count: The number of their waiting runs.
+        since_time: When the leader first saw the cause.
+        blocked_by: The failed or cancelled run that is the root cause, or empty.
+    """
+
+    id: str
+    kind: str
+    subject: str
+    message: str
+    fix: str
+    jobs: Sequence[str]
+    job_count: int
+    run_count: int
+    since_time: datetime
+    blocked_by: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -104,6 +135,7 @@ class Event:
         dashboard_url: The address of the dashboard, if a node serves one. Set only in a handler.
         nominal_time, covers_from_time, covers_to_time, covers_count, upstream: Those of the
             affected run.
+        incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
     """
 
     kind: EventKind
@@ -125,6 +157,7 @@ class Event:
     covers_to_time: datetime | None = None
     covers_count: int = 0
     upstream: str = ""
+    incident: Incident | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -133,6 +133,10 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     """The last alarm of a kind has ended. Only an admin can subscribe to it."""
     EVENT_KIND_SUMMARY: _EventKind.ValueType  # 12
     """Several events, collected because of `Notify.summary`. It cannot be subscribed to."""
+    EVENT_KIND_BLOCKED: _EventKind.ValueType  # 13
+    """A cause has blocked some jobs for 60 seconds. It is sent only to subscriptions that name it."""
+    EVENT_KIND_UNBLOCKED: _EventKind.ValueType  # 14
+    """That cause blocks no job any longer. It is sent only to subscriptions that name it."""
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The events that a subscription can receive."""
@@ -158,6 +162,10 @@ EVENT_KIND_ALARM_CLEARED: EventKind.ValueType  # 11
 """The last alarm of a kind has ended. Only an admin can subscribe to it."""
 EVENT_KIND_SUMMARY: EventKind.ValueType  # 12
 """Several events, collected because of `Notify.summary`. It cannot be subscribed to."""
+EVENT_KIND_BLOCKED: EventKind.ValueType  # 13
+"""A cause has blocked some jobs for 60 seconds. It is sent only to subscriptions that name it."""
+EVENT_KIND_UNBLOCKED: EventKind.ValueType  # 14
+"""That cause blocks no job any longer. It is sent only to subscriptions that name it."""
 Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _AttemptOutcome:
@@ -191,6 +199,68 @@ ATTEMPT_OUTCOME_CANCELLED: AttemptOutcome.ValueType  # 5
 Global___AttemptOutcome: _TypeAlias = AttemptOutcome  # noqa: Y015
 
 @_typing.final
+class Incident(_message.Message):
+    """One cause that blocks jobs, as a subscription was told of it. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    FIX_FIELD_NUMBER: _builtins.int
+    JOBS_FIELD_NUMBER: _builtins.int
+    JOB_COUNT_FIELD_NUMBER: _builtins.int
+    RUN_COUNT_FIELD_NUMBER: _builtins.int
+    SINCE_TIME_FIELD_NUMBER: _builtins.int
+    BLOCKED_BY_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """The same in a BLOCKED event and in the UNBLOCKED event that ends it."""
+    kind: _builtins.str
+    """The kind of cause, as in `Stall.kind`."""
+    subject: _builtins.str
+    """The queue, namespace or job that needs attention. Empty if the subscription may not see it."""
+    message: _builtins.str
+    """A description of the cause."""
+    fix: _builtins.str
+    """A command or action that removes it."""
+    job_count: _builtins.int
+    """The number of blocked jobs that the subscription watches."""
+    run_count: _builtins.int
+    """The number of their waiting runs."""
+    blocked_by: _builtins.str
+    """The failed or cancelled run that is the root cause, or empty."""
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of up to 10 of the blocked jobs."""
+
+    @_builtins.property
+    def since_time(self) -> _timestamp_pb2.Timestamp:
+        """When the leader first saw the cause."""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        message: _builtins.str = ...,
+        fix: _builtins.str = ...,
+        jobs: _abc.Iterable[_builtins.str] | None = ...,
+        job_count: _builtins.int = ...,
+        run_count: _builtins.int = ...,
+        since_time: _timestamp_pb2.Timestamp | None = ...,
+        blocked_by: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["since_time", b"since_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_by", b"blocked_by", "fix", b"fix", "id", b"id", "job_count", b"job_count", "jobs", b"jobs", "kind", b"kind", "message", b"message", "run_count", b"run_count", "since_time", b"since_time", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Incident: _TypeAlias = Incident  # noqa: Y015
+
+@_typing.final
 class Event(_message.Message):
     """The event that a subscription's run delivers. All fields are output only."""
 
@@ -215,6 +285,7 @@ class Event(_message.Message):
     COVERS_TO_TIME_FIELD_NUMBER: _builtins.int
     COVERS_COUNT_FIELD_NUMBER: _builtins.int
     UPSTREAM_FIELD_NUMBER: _builtins.int
+    INCIDENT_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
@@ -267,6 +338,12 @@ class Event(_message.Message):
     def covers_to_time(self) -> _timestamp_pb2.Timestamp:
         """The last nominal time that it covers."""
 
+    @_builtins.property
+    def incident(self) -> Global___Incident:
+        """For BLOCKED and UNBLOCKED, the cause and the jobs, as they were when BLOCKED was sent. `job` is
+        the first of them, `error_kind` is the event's name, and `error_message` is all this as text.
+        """
+
     def __init__(
         self,
         *,
@@ -289,10 +366,11 @@ class Event(_message.Message):
         covers_to_time: _timestamp_pb2.Timestamp | None = ...,
         covers_count: _builtins.int = ...,
         upstream: _builtins.str = ...,
+        incident: Global___Incident | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
+from tocsin_node.core.cluster_records import Restored, Term, TimeBase
 from tocsin_node.core.command import (
     AbortDeparture,
     ActivateArrival,
@@ -91,6 +92,7 @@ from tocsin_node.core.command import (
     ReplanJob,
     ReplanZones,
     ReportAlarms,
+    ReportIncident,
     ReportMove,
     RerunTimes,
     RescheduleRun,
@@ -113,7 +115,7 @@ from tocsin_node.core.command import (
     VerifyArrival,
 )
 from tocsin_node.core.fastpath.jobs import create_jobs
-from tocsin_node.core.model import Restored, Term, TimeBase, release_order
+from tocsin_node.core.model import release_order
 from tocsin_node.core.moving import arrivals, departures
 from tocsin_node.core.moving import home as move_records
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -126,6 +128,7 @@ from tocsin_node.core.rules import (
     checks,
     eviction,
     hosts,
+    incidents,
     jobs,
     limits,
     needs,
@@ -320,6 +323,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     RaiseAlert: alerts.raise_alert,
     RaiseOverdue: overdue.raise_overdue,
     ReportAlarms: notifications.report_alarms,
+    ReportIncident: incidents.report,
     SetByteLimits: _set_byte_limits,
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,

@@ -133,6 +133,8 @@ class EventKind(enum.StrEnum):
     ALARM_RAISED = "alarm_raised"  # a cluster alarm; the event names no job
     ALARM_CLEARED = "alarm_cleared"
     SUMMARY = "summary"  # a batch of other events; it cannot be subscribed to
+    BLOCKED = "blocked"  # see rules/incidents.py
+    UNBLOCKED = "unblocked"
 
 
 # The events that are stored for a subscription that lists no events itself. Such a subscription
@@ -149,6 +151,7 @@ OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
 # The events that exist before schema 6. A subscription that names any other needs schema 6.
 RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)
 ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
+INCIDENT_EVENTS = frozenset({EventKind.BLOCKED, EventKind.UNBLOCKED})  # they need schema 7
 ALARM_WATCHERS = ""  # the key in `State.subscriptions` for subscriptions to cluster alarms
 
 
@@ -173,6 +176,21 @@ class Period(Record, frozen=True):
     count: int
 
 
+class Incident(Record, frozen=True):
+    """One cause that blocks jobs, as a subscription is told of it. See `Incident` in run.proto."""
+
+    id: str
+    kind: str
+    subject: str
+    message: str
+    fix: str
+    jobs: tuple[str, ...]  # a few of the blocked jobs; never empty
+    job_count: int
+    run_count: int
+    since_ms: int
+    blocked_by: str = ""
+
+
 class Event(Record, frozen=True):
     """The event that a run of a subscription delivers."""
 
@@ -193,14 +211,7 @@ class Event(Record, frozen=True):
     events: Annotated[tuple[Event, ...], Since(6)] = ()  # a summary's events, oldest first
     period: Annotated[Period | None, Since(6)] = None  # copied from the run
     upstream: Annotated[str, Since(6)] = ""  # copied from the run
-
-
-class Alarm(Record, frozen=True):
-    """The cluster's alarms of one kind, as last reported to subscriptions."""
-
-    kind: str
-    count: int
-    text: str
+    incident: Annotated[Incident | None, Since(7)] = None
 
 
 class Dropped(Record, frozen=True):
@@ -856,37 +867,9 @@ class Span(Record, frozen=True):
     until_ms: int
 
 
-class Term(Record, frozen=True):
-    """A Raft term, recorded by its leader's first entry."""
-
-    term: int
-    index: int  # log index of its first entry
-    time_ms: int
-    node_id: str
-
-
-class Restored(Record, frozen=True):
-    """The cluster's latest restore from a backup."""
-
-    index: int  # log index of the entry that ended every lease
-    time_ms: int
-    in_flight_count: int  # how many runs were leased when the backup was taken
-    in_flight: tuple[str, ...]  # names of their runs, up to `IN_FLIGHT_MAX`
-
-
 def release_order(release: str) -> tuple[str, int, str]:
     """Sorts releases of the zone database, such as 2026f; "" comes first, and za after z."""
     return release[:4], len(release), release[4:]
-
-
-class TimeBase(Record, frozen=True):
-    """The source of cluster time, as a leader last recorded it."""
-
-    source: str
-    node_id: str  # the node whose wall clock was trusted, if any
-    forward_ms: int  # how far cluster time jumped forward
-    index: int
-    time_ms: int
 
 
 class ScopeKind(enum.StrEnum):

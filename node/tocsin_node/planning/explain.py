@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from tocsin_node.core.cluster_records import Term
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -27,7 +28,6 @@ from tocsin_node.core.model import (
     Schedule,
     ScheduleKind,
     Span,
-    Term,
     utc_name,
 )
 from tocsin_node.core.rules.backfill import REASON

@@ -24,6 +24,7 @@ from tocsin_node.core.model import (
     Event,
     EventKind,
     FanOut,
+    Incident,
     Job,
     JobSpec,
     Lease,
@@ -343,6 +344,24 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     put_period(proto, stored.period)
     for each in stored.events:
         event(proto.events.add(), each)
+    if stored.incident is not None:
+        _incident(proto, stored.kind, stored.incident)
+
+
+def _incident(proto: run_pb2.Event, kind: EventKind, stored: Incident) -> None:
+    """Also describes the incident as an error, which is all that an older sender can show."""
+    for name in stored.__struct_fields__:
+        if name not in ("jobs", "since_ms"):
+            setattr(proto.incident, name, getattr(stored, name))
+    proto.incident.jobs.extend(stored.jobs)
+    put_time(proto.incident.since_time, stored.since_ms)
+    more = stored.job_count - len(stored.jobs)
+    jobs = ", ".join(stored.jobs) + (f" and {more:,} more" if more else "")
+    if kind is EventKind.BLOCKED:
+        text = f"Blocked: {jobs}\nCause: {stored.message}\nTo fix it: {stored.fix}"
+    else:
+        text = f"No longer blocked: {jobs}\nThe cause was: {stored.message}"
+    proto.error_kind, proto.error_message = kind, excerpt(text, ERROR_CHARS_MAX)
 
 
 def _attempt(proto: run_pb2.Attempt, stored: Attempt) -> None:

@@ -51,6 +51,7 @@ from tocsin_node.core.command.cluster import (
     PauseGate,
     RemoveHost,
     ReportAlarms,
+    ReportIncident,
     SetByteLimits,
     SetGate,
     UseSchema,
@@ -165,6 +166,7 @@ AnyCommand = (
     | RaiseAlert
     | RaiseOverdue
     | ReportAlarms
+    | ReportIncident
     | UseSchema
     | SetByteLimits
     | BeginIncarnation

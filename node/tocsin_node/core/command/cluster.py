@@ -6,9 +6,11 @@ from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, RequestKey
 from tocsin_node.core.compat import Since
+from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.model import (
     SECOND_MS,
     ByteLimits,
+    Incident,
     Limits,
     ScopeKind,
 )
@@ -101,6 +103,19 @@ class ReportAlarms(Command, frozen=True, tag=90):
     kind: str
     count: int
     text: str
+
+
+class ReportIncident(Command, frozen=True, tag=220):
+    """Begins, updates or ends an incident of one subscription."""
+
+    schema: ClassVar[int] = 7
+
+    step: IncidentStep
+    subscription: str
+    uid: int  # of the subscription
+    incident: Incident
+    # Each affected namespace with its `OpenIncident.keys`. One without keys leaves the incident.
+    parts: tuple[tuple[str, tuple[str, ...]], ...]
 
 
 class JoinHost(Command, frozen=True, tag=107):

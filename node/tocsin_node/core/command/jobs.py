@@ -7,6 +7,7 @@ from typing import Annotated, ClassVar
 from tocsin_node.core.command.base import NOTIFY_SCHEMA, Command, Decision, Plan, RequestKey
 from tocsin_node.core.compat import Since, required_schema
 from tocsin_node.core.model import (
+    INCIDENT_EVENTS,
     RELEASED_EVENTS,
     JobSpec,
 )
@@ -185,5 +186,7 @@ def definition_schema(spec: JobSpec) -> int:
     """The schema that a definition needs. An older release would ignore its newer parts."""
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
+    if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
+        return max(required_schema(spec), 7)
     released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
     return max(required_schema(spec), NOTIFY_SCHEMA if released else 6)

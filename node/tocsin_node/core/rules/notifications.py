@@ -13,12 +13,12 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
+from tocsin_node.core.cluster_records import Alarm
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
     ALARM_WATCHERS,
     DEFAULT_EVENTS,
     OPT_IN_EVENTS,
-    Alarm,
     AttemptOutcome,
     Cause,
     Dropped,
@@ -119,7 +119,7 @@ def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -
         _make(state, _about(state, event, state.runs.get(run)))
 
 
-def _receives(notify: Notify, kind: EventKind) -> bool:
+def receives(notify: Notify, kind: EventKind) -> bool:
     return kind in notify.events or (kind in OPT_IN_EVENTS and notify.events == DEFAULT_EVENTS)
 
 
@@ -141,6 +141,18 @@ def report_alarms(state: State, command: ReportAlarms) -> Result:
         for job, notify in _receivers(state, watchers, event):
             _deliver(state, job, notify, event)
     return Applied()
+
+
+def offer(state: State, subscription: Job, event: Event) -> bool:
+    """Delivers an event that the leader can report again. Without room, it drops nothing."""
+    notify = subscription.template.notify
+    assert notify is not None, f"{subscription.name} is no subscription"
+    return can_take(state, subscription, event) and _deliver(state, subscription, notify, event)
+
+
+def can_take(state: State, subscription: Job, event: Event) -> bool:
+    name = subscription.name
+    return not subscription.paused and _is_here(state, name) and _has_room(state, name, event)
 
 
 def _has_room(state: State, name: str, event: Event) -> bool:
@@ -247,7 +259,7 @@ def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tup
         job = state.jobs[name]
         notify = job.template.notify
         assert notify is not None, f"{name} is among the subscriptions and is none"
-        if _receives(notify, event.kind) and not job.paused and _is_here(state, name):
+        if receives(notify, event.kind) and not job.paused and _is_here(state, name):
             yield job, notify
 
 

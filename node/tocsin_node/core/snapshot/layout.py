@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
+from tocsin_node.core.cluster_records import Restored, TimeBase
 from tocsin_node.core.model import (
     AlertState,
     JobSpec,
@@ -14,10 +15,8 @@ from tocsin_node.core.model import (
     Origin,
     Record,
     Request,
-    Restored,
     Run,
     RunProgress,
-    TimeBase,
 )
 
 OLDEST_SNAPSHOT_VERSION = 5  # the first released version; never raise it, as old data must load

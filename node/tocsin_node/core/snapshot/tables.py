@@ -14,9 +14,10 @@ from tocsin_node.core.access import (
     SignInSession,
     Token,
 )
+from tocsin_node.core.cluster_records import Alarm, Term
 from tocsin_node.core.copies import Copied
+from tocsin_node.core.incidents import OpenIncident
 from tocsin_node.core.model import (
-    Alarm,
     BulkOperation,
     ByteLimits,
     Dropped,
@@ -25,7 +26,6 @@ from tocsin_node.core.model import (
     Host,
     Pause,
     ScopeLimits,
-    Term,
     namespace_of,
 )
 from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
@@ -299,5 +299,11 @@ TABLES = (
             for event in log.events()
         ),
         lambda state, row: state.access.keep(*row),
+    ),
+    Table(
+        "incidents",
+        OpenIncident,
+        lambda state: state.incidents.rows(),
+        lambda state, part: state.incidents.put(part),
     ),
 )

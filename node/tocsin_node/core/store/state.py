@@ -13,10 +13,11 @@ from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
 from typing import TypeVar
 
+from tocsin_node.core.cluster_records import Alarm, Restored, Term, TimeBase
 from tocsin_node.core.command import Decision
+from tocsin_node.core.incidents import OpenIncidents
 from tocsin_node.core.model import (
     CHILD_MARK,
-    Alarm,
     BulkOperation,
     ByteLimits,
     Calendar,
@@ -29,14 +30,11 @@ from tocsin_node.core.model import (
     Limits,
     Origin,
     Pause,
-    Restored,
     Run,
     RunProgress,
     Scope,
     ScopeKind,
     ScopeLimits,
-    Term,
-    TimeBase,
     ZoneRules,
 )
 from tocsin_node.core.rerun import Rerun
@@ -145,6 +143,7 @@ class State:
         "gates",
         "has_edits",
         "incarnation",
+        "incidents",
         "index",
         "interner",
         "jobs",
@@ -238,6 +237,7 @@ class State:
         self.reported: dict[str, tuple[str, ...]] = {}
         # The cluster's alarms by kind. They are kept only while a subscription watches alarms.
         self.alarms: dict[str, Alarm] = {}
+        self.incidents = OpenIncidents()
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
         # A cache that lets similar runs of the current log entry share one `Origin` and one initial
         # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a

@@ -43,6 +43,7 @@ SECTIONS = {
     "gates": MOVED,
     "halts": MOVED,
     "hosts": MOVED,  # those of its queues, which the source keeps; home's are also copied
+    "incidents": MOVED,
     "jobs": MOVED,
     "ledger": MOVED,
     "moves": LOCAL,
@@ -131,6 +132,7 @@ FIELDS = {
     "gates": MOVED,
     "has_edits": LOCAL,
     "incarnation": LOCAL,
+    "incidents.by_namespace": MOVED,
     "index": LOCAL,
     "interner": DERIVED,
     "jobs": MOVED,

@@ -290,8 +290,8 @@ class _Reader:
     def _shared(self) -> Iterator[bytes]:
         """Exports the namespaces' remaining records, and the hosts and time zones that they use.
 
-        Those records are their limits, their eviction markers, and the periods when moves stopped
-        them.
+        Those records are their limits, open incidents and eviction markers, and the periods when
+        moves stopped them.
         """
         state, names = self._state, self._namespaces
         gates = [state.gates.get((ScopeKind.NAMESPACE, name)) for name in names]
@@ -309,6 +309,7 @@ class _Reader:
         rules = [(*named, data) for named, data in state.zone_rules.items()]
         sections: dict[str, list[Any]] = {
             "gates": list(filter(None, gates)),
+            "incidents": [part for name in names for part in state.incidents.within(name)],
             "queue_levels": [gate for gate in queues if gate is not None and gate.rate_runs],
             "hosts": hosts,
             "evicted": [row for row in watermarks if row[1]],

@@ -230,7 +230,7 @@ def _zones(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None
 INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
-    **dict.fromkeys(("gates", "halts"), _plain),
+    **dict.fromkeys(("gates", "halts", "incidents"), _plain),
     "evicted": _evicted,
     "failing": _while_subscribed,
     "reported": _while_subscribed,

@@ -27,6 +27,7 @@ def has_data(state: State, namespace: str) -> bool:
         or (ScopeKind.NAMESPACE, namespace) in state.gates
         or namespace in state.retention.evicted
         or namespace in state.transfers.halts
+        or namespace in state.incidents.by_namespace
         or namespace in state.requests.floors
         or any(_request_ids(state, namespace))
         or any(_operations(state, namespace))
@@ -97,6 +98,7 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
         state.drop_gate((ScopeKind.NAMESPACE, namespace))
     state.requests.floors.pop(namespace, None)
     state.transfers.halts.pop(namespace, None)
+    state.incidents.by_namespace.pop(namespace, None)
     state.retention.evicted.pop(namespace, None)
     yield
 

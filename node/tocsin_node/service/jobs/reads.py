@@ -36,6 +36,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _pauses
 from tocsin_node.service.jobs._history import audit_page, explanation, local_time
 from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.stalls.messages import job_with_stalls
 from tocsin_node.service.stalls.service import Stalls
 
 SCAN_NAMES = 1_000  # names taken from the index at a time
@@ -90,7 +91,7 @@ class JobReads(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
-        proto = self._stalls.diagnosis(context.caller).show(job)
+        proto = job_with_stalls(self._replica.state, job, self._stalls.diagnosis(context.caller))
         reasons = (
             self._oldest_waits_for(name),
             *capacity.job_notes(self._replica.state, job),
@@ -140,7 +141,7 @@ class JobReads(ServiceBase):
             job = self._replica.state.job(name)
             if job is None or not wanted.matches(job, self._replica.state):
                 continue
-            proto = diagnosis.show(job)
+            proto = job_with_stalls(self._replica.state, job, diagnosis)
             if not page.takes(proto.ByteSize()):
                 before = response.jobs[-1].name
                 response.next_page_token = encode_token((0, before), *parameters)

@@ -37,6 +37,7 @@ from tocsin_node.service.jobs import _apply, _pauses
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.jobs.review import Review, read_related
+from tocsin_node.service.stalls.messages import stall_proto
 from tocsin_node.service.stalls.service import Stalls
 
 # Asks the home shard to let this shard's jobs use queues that have limits. Its arguments are (job,
@@ -151,7 +152,7 @@ class JobWrites(ServiceBase):
             response = self._updated(job, created=job.uid == job.version, changed=True)
         if (stored := self._replica.state.job(name)) is not None:
             stalls = self._stalls.diagnosis(context.caller).of(stored, spec)
-            response.job.stalls.extend(stall.to_proto(name) for stall in stalls)
+            response.job.stalls.extend(stall_proto(stall, name) for stall in stalls)
         response.job.warnings.extend(warnings)
         return response
 

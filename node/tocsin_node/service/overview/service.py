@@ -12,6 +12,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.planning.explain import instants_of
 from tocsin_node.planning.graph import Graph, Member, sort_members
 from tocsin_node.planning.states import JobStates
@@ -36,7 +37,7 @@ from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
-from tocsin_node.service.stalls.diagnosis import Diagnosis
+from tocsin_node.service.stalls.messages import job_with_stalls
 from tocsin_node.service.stalls.service import Stalls
 
 NAMES_AT_ONCE = 250
@@ -282,7 +283,7 @@ def _match(
     state: State, job: Job, diagnosis: Diagnosis, now_ms: int
 ) -> pb.SearchJobsResponse.Match:
     match = pb.SearchJobsResponse.Match(failing=last_failure(state, job.name) is not None)
-    proto = diagnosis.show(job)
+    proto = job_with_stalls(state, job, diagnosis)
     proto.ClearField("payload")
     match.job.CopyFrom(proto)
     for schedule in job.template.schedules:

@@ -1,1 +1,1 @@
-"""Finds the work that cannot proceed until someone acts."""
+"""The RPCs about work that cannot proceed until someone acts. leader/stalls/ finds it."""

@@ -13,6 +13,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.rules.stranded import is_outdated
+from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._sweeps import SLICE_RUNS
@@ -21,7 +22,6 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
-from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.service.stalls.survey import StallScan
 
 MOVES_MAX = 2_000  # runs per call

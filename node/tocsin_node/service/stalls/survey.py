@@ -7,22 +7,21 @@ from heapq import nsmallest
 from itertools import islice
 
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import CHILD_MARK, ScopeKind, namespace_of
+from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.rules import limits
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.paused_restore import PAUSE_NOTE
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
+from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
+from tocsin_node.leader.stalls.suspects import Seen, suspects
 from tocsin_node.service._convert import put_time
 from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.stalls import kinds
-from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
-from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
+from tocsin_node.service.stalls.messages import stall_proto
 
 GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted
-COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
 NAMES_PER_STEP = 200
-SHARDS = 256
 
 Group = job_pb2.ListStallsResponse.Group
 
@@ -32,66 +31,11 @@ def order(group: Group) -> tuple[int, int, str]:
     return -group.job_count, -group.stall.run_count, group.stall.message
 
 
-class _Seen:
-    """A set of names, stored as many small sets.
-
-    Growing or freeing one large set would block the event loop for too long.
-    """
-
-    def __init__(self) -> None:
-        self._shards = [set[str]() for _ in range(SHARDS)]
-
-    def add(self, name: str) -> bool:
-        """Returns whether the name is new."""
-        # Choose the set by the high bits of the hash, because each set uses the low bits
-        # internally.
-        shard = self._shards[(hash(name) >> 32) % SHARDS]
-        is_new = name not in shard
-        shard.add(name)
-        return is_new
-
-    def free(self) -> Iterator[None]:
-        for shard in self._shards:
-            shard.clear()
-            yield
-
-
-def _waiting_or_paused(state: State, names: SortedNames) -> Iterator[str | None]:
-    few = min(state.waiting, state.run_indexes, key=len)
-    if len(few) + len(state.pauses) <= COPY_MAX:
-        yield from list(state.pauses)
-        for own in list(few.values()):
-            yield own.name.removesuffix(CHILD_MARK) if own.pending or own.active else None
-        return
-    batch = names.after("", most=NAMES_PER_STEP)
-    while batch:
-        for name in batch:
-            runs = state.run_indexes.get(name)
-            if name in state.pauses or (runs is not None and (runs.pending or runs.active)):
-                yield name
-        yield None
-        batch = names.after(batch[-1], most=NAMES_PER_STEP)
-
-
-def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
-    """Yields the jobs that have waiting runs, a pause, or an upstream job that may be broken.
-
-    A job may be repeated. None lets the caller yield to the event loop.
-    """
-    yield from _waiting_or_paused(state, names)
-    for upstream in list(state.needed_by):
-        yield from list(state.needed_by.get(upstream, ())) if not state.job(upstream) else [None]
-    seen = _Seen()
-    for upstream in list(state.dependants):
-        job = state.job(upstream)
-        stack = [upstream] if job is None or job.template.needs or upstream in state.failed else []
-        while stack:
-            for name in list(state.dependants.get(stack.pop(), ())):
-                if seen.add(name):
-                    stack.append(name)
-                    yield name
-        yield None
-    yield from seen.free()
+def _batches(names: SortedNames) -> Iterator[list[str]]:
+    last = ""
+    while batch := names.after(last, most=NAMES_PER_STEP):
+        yield batch
+        last = batch[-1]
 
 
 class StallScan:
@@ -112,8 +56,8 @@ class StallScan:
     def scan(self, names: SortedNames) -> Iterator[None]:
         """Yields after each step; the state may change meanwhile. `names` has every job."""
         yield from self._add_pauses()
-        done = _Seen()
-        for name in suspects(self._state, names):
+        done = Seen()
+        for name in suspects(self._state, _batches(names)):
             if name is not None and self._covers(name) and done.add(name):
                 job = self._state.job(name)
                 stalls = self._diagnosis.of(job) if job is not None else []
@@ -179,9 +123,8 @@ class StallScan:
     def _group(self, stall: Stall, job: str) -> Group | None:
         key = stall.kind.name, stall.message
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
-            cause = Stall(stall.kind, stall.subject, stall.message).to_proto(job or "JOB")
-            cause.fix = stall.kind.fix.format(subject=stall.subject or "that job", job=job or "JOB")
-            if stall.kind is kinds.QUEUE_PAUSED and PAUSE_NOTE in stall.message:
-                cause.fix = "tocsin cluster resume"
+            cause = stall_proto(Stall(stall.kind, stall.subject, stall.message), job or "JOB")
+            if not stall.subject:
+                cause.fix = stall.kind.fix.format(subject="that job", job=job or "JOB")
             self._groups[key] = Group(stall=cause)
         return self._groups.get(key)

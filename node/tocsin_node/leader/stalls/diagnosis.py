@@ -1,7 +1,7 @@
-"""Finds why a job is blocked (its stalls), for job reads, edits, the dashboard and `doctor`.
+"""Finds why a job is blocked (its stalls), for reads, edits, `doctor` and notifications.
 
 To add a cause, define its `Kind`, and yield its `Stall` from a method in `Diagnosis.of`. If it can
-affect a job without waiting runs, also return such jobs from `survey.suspects`.
+affect a job without waiting runs, also return such jobs from `suspects.suspects`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
-from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job, JobSpec, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules import auto_pause, holds, limits
 from tocsin_node.core.store.access import missing_grant
@@ -19,11 +18,10 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
 from tocsin_node.planning.blocked_jobs import Blocked, BlockedJobs
 from tocsin_node.planning.causes import Causes
-from tocsin_node.service import _convert
-from tocsin_node.service.stalls import kinds
-from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
 _UPSTREAM_KINDS = {
@@ -64,13 +62,6 @@ class Diagnosis:
             *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
 
-    def show(self, job: Job) -> job_pb2.Job:
-        """The job as a message, with its stalls."""
-        proto = _convert.job(self._state, job)
-        for stall in self.of(job):
-            proto.stalls.append(stall.to_proto(job.name))
-        return proto
-
     def _of_hold(self, job: Job) -> Iterator[Stall]:
         """Yields a stall for an automatic pause, or for a manual pause that holds back due runs."""
         if not (job.paused and holds.is_holding(self._state, job.name)):
@@ -105,7 +96,7 @@ class Diagnosis:
                 if not is_current:
                     yield Stall(kinds.STRANDED, route[0], f"stranded by an edit: {message}", *runs)
                     break
-                yield Stall(kind, route[0], message, *runs)
+                yield Stall(kind, route[0], message, *runs, route=route)
 
     def _obstacles(
         self, job: str, route: Route, *, has_runs: bool
@@ -115,13 +106,16 @@ class Diagnosis:
             yield kinds.NOT_GRANTED, missing_grant(queue, job)
         elif message := self._paused(ScopeKind.QUEUE, queue):
             yield kinds.QUEUE_PAUSED, message
-        elif has_runs:
-            if route not in self._unserved:
-                sessions = self._serving(queue, route[1])
-                known = sessions is not None
-                self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
-            if message := self._unserved[route]:
-                yield kinds.NO_WORKER, message
+        elif has_runs and (message := self.unserved(route)):
+            yield kinds.NO_WORKER, message
+
+    def unserved(self, route: Route) -> str:
+        """Why no worker will take the runs of a route; "" if one may, or if that is not known."""
+        if route not in self._unserved:
+            sessions = self._serving(*route[:2])
+            known = sessions is not None
+            self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
+        return self._unserved[route]
 
     def _paused(self, kind: ScopeKind, name: str) -> str:
         gates = self._state.gates

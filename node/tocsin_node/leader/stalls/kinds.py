@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tocsin.v1 import job_pb2
-from tocsin_node.service._convert import put_time
+from tocsin_node.leader.dispatch.ready import Key as Route
+from tocsin_node.leader.paused_restore import PAUSE_NOTE
 
 EXAMPLES = 5  # most run or job names listed for one stall
 
@@ -88,16 +88,9 @@ class Stall:
     since_ms: int | None = None
     fix: str = ""  # overrides the kind's `fix`
     blocked_by: str = ""  # the run that failed
+    route: Route | None = None  # of its runs, if the cause concerns a queue
 
-    def to_proto(self, job: str) -> job_pb2.Stall:
-        proto = job_pb2.Stall(
-            kind=self.kind.name,
-            subject=self.subject,
-            message=self.message,
-            fix=self.fix or self.kind.fix.format(subject=self.subject, job=job),
-            run_count=self.run_count,
-            runs=self.runs,
-            blocked_by=self.blocked_by,
-        )
-        put_time(proto.since_time, self.since_ms)
-        return proto
+    def fix_for(self, job: str) -> str:
+        if self.kind is QUEUE_PAUSED and PAUSE_NOTE in self.message:
+            return "tocsin cluster resume"
+        return self.fix or self.kind.fix.format(subject=self.subject, job=job)

@@ -1,0 +1,41 @@
+"""The replicated records about the cluster itself. They are stored like those in model.py."""
+
+from __future__ import annotations
+
+from tocsin_node.core.model import Record
+
+
+class Term(Record, frozen=True):
+    """A Raft term, recorded by its leader's first entry."""
+
+    term: int
+    index: int  # log index of its first entry
+    time_ms: int
+    node_id: str
+
+
+class Restored(Record, frozen=True):
+    """The cluster's latest restore from a backup."""
+
+    index: int  # log index of the entry that ended every lease
+    time_ms: int
+    in_flight_count: int  # how many runs were leased when the backup was taken
+    in_flight: tuple[str, ...]  # names of their runs, up to `IN_FLIGHT_MAX`
+
+
+class TimeBase(Record, frozen=True):
+    """The source of cluster time, as a leader last recorded it."""
+
+    source: str
+    node_id: str  # the node whose wall clock was trusted, if any
+    forward_ms: int  # how far cluster time jumped forward
+    index: int
+    time_ms: int
+
+
+class Alarm(Record, frozen=True):
+    """The cluster's alarms of one kind, as last reported to subscriptions."""
+
+    kind: str
+    count: int
+    text: str

@@ -1,0 +1,74 @@
+"""Finds the jobs that can have a stall, without scanning the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from tocsin_node.core.model import CHILD_MARK
+from tocsin_node.core.store.state import State
+
+COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
+SHARDS = 256
+
+
+class Seen:
+    """A set of names, stored as many small sets.
+
+    Growing or freeing one large set would block the event loop for too long.
+    """
+
+    def __init__(self) -> None:
+        self._shards = [set[str]() for _ in range(SHARDS)]
+
+    def add(self, name: str) -> bool:
+        """Returns whether the name is new."""
+        # Choose the set by the high bits of the hash, because each set uses the low bits
+        # internally.
+        shard = self._shards[(hash(name) >> 32) % SHARDS]
+        is_new = name not in shard
+        shard.add(name)
+        return is_new
+
+    def free(self) -> Iterator[None]:
+        for shard in self._shards:
+            shard.clear()
+            yield
+
+
+def _waiting_or_paused(state: State, batches: Iterable[list[str]]) -> Iterator[str | None]:
+    few = min(state.waiting, state.run_indexes, key=len)
+    if len(few) + len(state.pauses) <= COPY_MAX:
+        yield from list(state.pauses)
+        for own in list(few.values()):
+            yield own.name.removesuffix(CHILD_MARK) if own.pending or own.active else None
+        return
+    for batch in batches:
+        for name in batch:
+            runs = state.run_indexes.get(name)
+            if name in state.pauses or (runs is not None and (runs.pending or runs.active)):
+                yield name
+        yield None
+
+
+def suspects(state: State, batches: Iterable[list[str]]) -> Iterator[str | None]:
+    """Yields the jobs that have waiting runs, a pause, or an upstream job that may be broken.
+
+    A job may be repeated. None lets the caller yield to the event loop.
+
+    Args:
+        batches: The names of all jobs, in short lists. They are read only if many runs wait.
+    """
+    yield from _waiting_or_paused(state, batches)
+    for upstream in list(state.needed_by):
+        yield from list(state.needed_by.get(upstream, ())) if not state.job(upstream) else [None]
+    seen = Seen()
+    for upstream in list(state.dependants):
+        job = state.job(upstream)
+        stack = [upstream] if job is None or job.template.needs or upstream in state.failed else []
+        while stack:
+            for name in list(state.dependants.get(stack.pop(), ())):
+                if seen.add(name):
+                    stack.append(name)
+                    yield name
+        yield None
+    yield from seen.free()

@@ -1,0 +1,31 @@
+"""Converts stalls to their API messages."""
+
+from __future__ import annotations
+
+from tocsin.v1 import job_pb2
+from tocsin_node.core.model import Job
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.stalls.kinds import Stall
+from tocsin_node.service import _convert
+
+
+def job_with_stalls(state: State, job: Job, diagnosis: Diagnosis) -> job_pb2.Job:
+    proto = _convert.job(state, job)
+    for stall in diagnosis.of(job):
+        proto.stalls.append(stall_proto(stall, job.name))
+    return proto
+
+
+def stall_proto(stall: Stall, job: str) -> job_pb2.Stall:
+    proto = job_pb2.Stall(
+        kind=stall.kind.name,
+        subject=stall.subject,
+        message=stall.message,
+        fix=stall.fix_for(job),
+        run_count=stall.run_count,
+        runs=stall.runs,
+        blocked_by=stall.blocked_by,
+    )
+    _convert.put_time(proto.since_time, stall.since_ms)
+    return proto
