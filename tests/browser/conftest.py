@@ -48,7 +48,7 @@ def click(page):
 
 @pytest.fixture
 def inspect(page):
-    """Checks the current page for accessibility and overflow, in both sizes and themes."""
+    """Checks the current page for accessibility, overflow and split words, in two layouts."""
     findings, axe = [], AXE.read_text()
 
     async def check(name):
@@ -75,4 +75,17 @@ PROBLEMS = """async () => [
     ...[...document.querySelectorAll("html, .card")]
         .filter(box => box.scrollWidth > box.clientWidth + 1)
         .map(box => `too wide: ${box.innerText.slice(0, 40)}`),
+    ...[...document.querySelectorAll("td")].flatMap(cell => {
+        const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT), split = [];
+        for (let text; text = texts.nextNode();) {
+            for (const {0: word, index} of text.data.matchAll(/\\d+ of \\d+$|[\\w.]+/g)) {
+                const range = new Range();
+                range.setStart(text, index);
+                range.setEnd(text, index + word.length);
+                const lines = new Set([...range.getClientRects()].map(box => box.top));
+                if (word.length <= 16 && lines.size > 1) split.push(`split over lines: ${word}`);
+            }
+        }
+        return split;
+    }),
 ]"""

@@ -174,7 +174,7 @@ async def test_calendars_subscriptions_and_definitions(site, page, inspect, clic
     await expect(rows).to_have_count(1)
     await expect(page.locator("h1")).to_have_text("Calendars")
 
-    await click("Subscriptions", "link")
+    await click("Notifications", "link")
     await expect(rows).to_contain_text(["Webhook at hooks.example.com"] * 2)
     await inspect("subscriptions")
     await rows.first.get_by_text("Send a test").click()
@@ -231,12 +231,14 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await expect(page.get_by_text("No workers to show")).to_be_visible()
 
 
-async def test_a_pause_holds_by_default_and_resume_says_what_starts(site, page, click, inspect):
+async def test_a_pause_holds_if_asked_and_resume_says_what_starts(site, page, click, inspect):
     client, toast = site.client, page.locator("#toast")
     await client.apply_job(shell("data/load", "true", queue="idle"))
     run = await client.trigger("data/load")
     await page.goto(f"{site.url}/jobs/data/load")
     await click("Pause")
+    await expect(page.get_by_label("Also hold")).not_to_be_checked()
+    await page.get_by_label("Also hold").check()
     await page.locator("[name=resumeTime]").select_option("4")
     await page.get_by_label("Note").fill("ann: <b>upgrade</b>")
     await inspect("pause")

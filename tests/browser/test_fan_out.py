@@ -53,7 +53,7 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
 
     broken.clear()
     await page.goto(f"{url}/jobs/default/logs")
-    await expect(main).to_contain_text("Last 2 finished runs")
+    await expect(main).to_contain_text("2 finished runs")
     await click("Trigger with…", "link")
     await page.wait_for_load_state()
     await page.get_by_label("Only these hosts").fill(" web2 ")

@@ -7,7 +7,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.support.dashboard import dashboard
-from tocsin import Cron, Job, Permanent, Worker
+from tocsin import Cron, Job, Need, Permanent, Worker
 
 DAILY = [Cron("0 6 * * *")]
 CLICKS_MAX = 6
@@ -112,6 +112,36 @@ async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, 
     await cluster.advance("1m")
     await expect(panel).to_contain_text("The repair has ended, and 1 time still needs repair.")
     await expect(panel.get_by_role("button", name="Repair again")).to_be_visible()
+
+
+async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
+    (cluster, url, _), panel, client = served, page.locator("#repair"), served[0].client
+    await create(cluster, "data/ingest")
+    await create(cluster, "data/report", Need("ingest", if_skipped="ignore"))
+    await client.pause_job("data/ingest")
+    await cluster.advance("5h31m")
+    await client.resume_job("data/ingest", skip=True)
+    await cluster.advance("1m")
+    await expect_states(page, f"{url}/grid?job=data/ingest", "skipped", "succeeded")
+    await client.pause_queue("default")
+    await click("Repair", "link")
+    await page.wait_for_load_state()
+    await click("Start repair")
+    await page.wait_for_url("**repair=started**")
+    await cluster.advance("1m")
+    await click("Stop repair")
+    await click("Confirm")
+    await expect(panel.get_by_role("button", name="Repair again")).to_be_visible()
+    assert (await client.get_backfill("data/ingest")).cancelled
+    await client.resume_queue("default")
+    await cluster.advance("1m")
+    await expect_states(page, f"{url}/grid?job=data/ingest", "cancelled", "out_of_date")
+    await expect(page.get_by_role("link", name="Repair", exact=True)).to_be_visible()
+
+
+async def expect_states(page, url, *states):
+    await page.goto(url)
+    await expect(page.locator("#job-grid td .cell")).to_have_class([f"cell {s}" for s in states])
 
 
 async def test_sixty_jobs_keep_their_names_and_dates_in_view(served, page, look):

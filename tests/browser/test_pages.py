@@ -89,7 +89,7 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
     await page.goto(url)
     await expect(main.locator("li", has_text="ConnectionError")).to_contain_text("2 jobs")
     await expect(main.locator("li", has_text="No worker offers")).to_contain_text("gpu")
-    await expect(main.locator("li", has_text="Overdue")).to_contain_text("data/churn-model")
+    await expect(main.locator("li", has_text="data/churn-model")).to_have_count(1)
     await inspect("overview")
     for name, text in {"Queues": "batch-1", "Runs": PAYMENTS, "Forecast": "00:00"}.items():
         await click(name, "link")
@@ -100,6 +100,12 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
     await expect(main.locator("tbody tr").first).to_contain_text("09:00")
     await page.get_by_label("Time zone").select_option("UTC")
 
+    await page.set_viewport_size({"width": 390, "height": 800})
+    await expect(page.get_by_role("navigation", name="Main")).to_be_hidden()
+    await click("Menu")
+    await inspect("menu")
+    await expect(page.locator("#menu")).to_be_hidden()  # at the desktop's width
+    await page.set_viewport_size({"width": 390, "height": 800})
     await click("Jobs", "link")
     await expect(main.locator("tbody tr")).to_have_count(len(JOBS) + 1)
     await inspect("jobs")
@@ -124,6 +130,10 @@ async def test_timeline_backfill_and_editor(company, page, inspect, click):
     await main.locator(".timeline a").last.press("ArrowLeft")
     await page.keyboard.press("Enter")
     await expect(page.locator("#explanation")).to_contain_text("refused the connection")
+    await click("1 hour", "link")
+    await expect(page.locator("#durations h2")).to_contain_text("2 finished runs")
+    await click("All kept", "link")
+    await expect(page.locator("#durations")).to_contain_text("90th percentile")
     await inspect("job")
     missed = await main.locator(".timeline a:is(.missed, .skipped)").count()
     await click("Open run", "link")

@@ -1,13 +1,31 @@
 """The dashboard of an in-process cluster on virtual time."""
 
 import contextlib
+import html
+
+import httpcore
 
 from tests.support.api import free_address
+from tests.support.team import Team
 from tocsin.testing import Cluster
 from tocsin_node.runtime.alarms import Alarms
 from tocsin_node.web import backend
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
+
+
+class Pages(Team):
+    """A cluster and its dashboard, read without a browser."""
+
+    def __init__(self, cluster, url):
+        super().__init__(cluster)
+        self.url = url
+
+    async def page(self, path, status=200):
+        async with httpcore.AsyncConnectionPool() as pool:
+            response = await pool.request("GET", self.url + path)
+        assert response.status == status, response.content[-1500:]
+        return html.unescape(response.content.decode())
 
 
 @contextlib.asynccontextmanager

@@ -1,29 +1,18 @@
 """The dashboard and the command line show each run under its scheduled time."""
 
-import html
 import re
 from datetime import UTC, datetime
 
-import httpcore
 import pytest
 
-from tests.support.dashboard import dashboard
-from tests.support.team import Team
+from tests.support.dashboard import Pages, dashboard
 from tocsin import Cron, Param, Permanent, RunState, Worker
 
 FIRST, LAST = datetime(2025, 2, 20, tzinfo=UTC), datetime(2025, 2, 23, tzinfo=UTC)
 FAILED_RUN = "data/ingest/20250221T060000Z~fill"
 
 
-class Site(Team):
-    url = ""
-
-    async def page(self, path, status=200):
-        async with httpcore.AsyncConnectionPool() as pool:
-            response = await pool.request("GET", self.url + path)
-        assert response.status == status, response.content[-1500:]
-        return html.unescape(response.content.decode())
-
+class Site(Pages):
     async def backfill(self, **options):
         await self.client.backfill(
             "data/ingest", FIRST, LAST, again=True, request_id="fill", **options
@@ -35,8 +24,7 @@ class Site(Team):
 async def site(monkeypatch):
     """Two new jobs. The first fails for February 21."""
     async with dashboard(monkeypatch, "2025-03-01T00:30:00Z") as (cluster, url):
-        site, worker = Site(cluster), Worker()
-        site.url = url
+        site, worker = Site(cluster, url), Worker()
 
         @worker.handler
         def work(ctx, region=""):

@@ -16,8 +16,8 @@ from tocsin.errors import FailedPrecondition, InvalidArgument, Overloaded
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.web.pages.view import View
 
-TO_REPAIR = ("failed", "cancelled", "missed", "skipped")
-_WORDS = {"leased": "running", "retry_wait": "retrying", "not_due": "not due"}
+TO_REPAIR = ("failed", "cancelled", "missed", "skipped", "out_of_date")
+_WORDS = {"leased": "running", "retry_wait": "retrying"}
 _MOMENT = timedelta(milliseconds=1)
 
 
@@ -104,7 +104,7 @@ def _cell(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell
     if not cell.state:
         return None
     state = "blocked" if cell.blocked and cell.state == "waiting" else cell.state
-    parts = [_WORDS.get(state, state).capitalize()]
+    parts = [_WORDS.get(state, state).replace("_", " ").capitalize()]
     if cell.count > 1 or cell.truncated:
         parts.append(f"{cell.succeeded_count:,} of {cell.count:,}{'+' * cell.truncated} done")
     if cell.covering_run_count:

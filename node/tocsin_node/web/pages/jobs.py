@@ -13,15 +13,22 @@ from starlette.responses import Response
 from tocsin._convert.params import from_param
 from tocsin._specs.job_params import describe
 from tocsin._transport.retry import new_request_id
-from tocsin.errors import FailedPrecondition, InvalidArgument
+from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
-from tocsin_node.web.pages import trigger
+from tocsin_node.web.pages import failed, trigger
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
 TIMELINE_SIZE = 120
-RUNS_SHOWN = 30
+RUNS_SHOWN = 8
+# The choices of the duration chart, by the value of `durations` in the query.
+PERIODS = {
+    "1h": ("1 hour", timedelta(hours=1)),
+    "24h": ("24 hours", timedelta(days=1)),
+    "7d": ("7 days", timedelta(days=7)),
+    "": ("All kept", None),
+}
 
 _FLAGS = ("paused", "alert", "dead_letters", "finished")
 _FILTER_TERM = re.compile(r'(?<!\S)[^\s=]+=(?:"[^"]*"|\S*)')
@@ -63,6 +70,9 @@ async def job(view: View) -> Response:
         _explain(view),
         _grid(view, found.job),
     )
+    durations, failure = await asyncio.gather(
+        _durations(view), failed.find(view, found.job, has_dependants=bool(found.dependants))
+    )
     return view.render(
         "job",
         job=found.job,
@@ -76,6 +86,9 @@ async def job(view: View) -> Response:
         preview=preview,
         explanations=explanations,
         grid=grid,
+        durations=durations,
+        periods={key: label for key, (label, _) in PERIODS.items()},
+        failed=failure,
     )
 
 
@@ -117,6 +130,18 @@ async def _grid(view: View, job: job_pb2.Job) -> Any:
     if not job.HasField("parts") and not job.HasField("each_host"):
         return overview_pb2.GetChildGridResponse()
     return await view.get(overview_pb2.GetChildGridRequest(name=job.name))
+
+
+async def _durations(view: View) -> Any:
+    if (choice := PERIODS.get(view.query("durations"))) is None:
+        raise InvalidArgument(f"durations: expected one of {', '.join(filter(None, PERIODS))}")
+    try:
+        return await view.scan(overview_pb2.GetDurationsRequest(name=view.name, period=choice[1]))
+    except ApiError as error:
+        # A follower may lack a new job, and an older node lacks this method.
+        if error.reason and not isinstance(error, NotFound):
+            raise
+        return overview_pb2.GetDurationsResponse()
 
 
 async def _explain(view: View) -> Any:

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from starlette.responses import RedirectResponse, Response
 
 from tocsin.v1 import overview_pb2
+from tocsin_node.web.pages import attention
 from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers, serving_workers
 from tocsin_node.web.pages.view import View
 
@@ -24,11 +25,13 @@ async def overview(view: View) -> Response:
     )
     reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
     needed = set() if view.stale else {*summary.queue_jobs, *summary.queue_waiting}
+    served = serving_workers(workers).keys()
     unserved = sorted(
-        needed - serving_workers(workers).keys() - reported,
+        needed - served - reported,
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
     )
-    return view.render("overview", summary=summary, unserved=unserved, alarms=alarms, stalls=stalls)
+    listed = attention.arrange(summary, stalls, served, unserved)
+    return view.render("overview", summary=summary, unserved=unserved, alarms=alarms, listed=listed)
 
 
 async def forecast(view: View) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Any
@@ -18,6 +19,12 @@ from tocsin._display import ORDINARY, escape, last_line, params_text, render, sh
 from tocsin._input.sizes import shown_size
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
+# A message may begin with the name of a job, node or host, so only these words are capitalised.
+_OPENING = re.compile(
+    r"(an?|all|at|attempt|cancelled|due|its?|job|namespace|no|node|queue|run|runs|shard|skipped"
+    r"|some|stranded|the|this|triggered|upstream|waits) "
+)
+_WHY_FINAL = re.compile(r": (\d+ of \d+ attempts used|not retryable)")
 
 
 def _visible(value: object) -> object:
@@ -84,6 +91,15 @@ def _word(message: Any, field: str) -> str:
     return name.removeprefix(values[0].name.removesuffix("UNSPECIFIED")).lower()
 
 
+def _sentence(message: str) -> str:
+    return message[0].upper() + message[1:] if _OPENING.match(message) else message
+
+
+def _reason(reason: str) -> str:
+    """A run's reason, in a form that cannot be taken for an error's message."""
+    return _WHY_FINAL.sub(r" (\1)", reason)
+
+
 def _counted(count: float, noun: str = "") -> str:
     return f"{count:,.0f} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,.0f}"
 
@@ -118,6 +134,8 @@ TEMPLATES.filters.update(
     attempt_seconds=_attempt_seconds,
     run_seconds=_run_seconds,
     word=_word,
+    sentence=_sentence,
+    reason=_reason,
     counted=_counted,
     size=shown_size,
     pretty=_pretty,

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from starlette.responses import Response
 
-from tocsin.v1 import usage_pb2
+from tocsin.v1 import queue_pb2, usage_pb2
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
@@ -19,5 +21,14 @@ async def usage(view: View) -> Response:
     )
     found = await view.scan(request)
     if found.total_size == len(found.namespaces) == 1 and not request.query:
-        return view.render("namespace", usage=found.namespaces[0])
+        (only,) = found.namespaces
+        return view.render("namespace", usage=only, pause=await _pause(view, only))
     return view.render("usage", found=found)
+
+
+async def _pause(view: View, usage: usage_pb2.NamespaceUsage) -> Any:
+    """The details of a namespace's pause, if it has one and the user may read them."""
+    if not (usage.paused and view.has("viewer", usage.name)):
+        return queue_pb2.Queue()
+    request = queue_pb2.GetQueueRequest(kind=queue_pb2.QUEUE_KIND_NAMESPACE, name=usage.name)
+    return (await view.scan(request)).queue

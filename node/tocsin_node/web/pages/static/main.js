@@ -31,6 +31,7 @@ on("change", "#theme", (select) => {
   setCookie("theme", select.value);
   document.documentElement.dataset.theme = select.value;
 });
+on("click", "#menu", (button) => button.setAttribute("aria-expanded", button.getAttribute("aria-expanded") !== "true"));
 on("click", "#logout", () =>
   post("/logout").then(
     () => location.assign("/login"),

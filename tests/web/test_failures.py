@@ -1,0 +1,137 @@
+"""How the pages show failures and blocked work, and what they offer to do about them."""
+
+import json
+import re
+from datetime import timedelta
+
+import pytest
+
+from tests.support.dashboard import Pages, dashboard
+from tocsin import Cron, Job, RetryPolicy, Worker
+from tocsin.v1 import job_pb2, overview_pb2
+from tocsin_node.service.overview import _scans
+from tocsin_node.web.pages import attention
+
+ONCE = {"retry_policy": RetryPolicy(max_attempts=1)}
+ONE, TWO = "2025-03-01T01:00:00Z", "2025-03-01T02:00:00Z"
+
+
+@pytest.fixture
+async def site(monkeypatch):
+    monkeypatch.setattr(_scans, "QUICK_MS", 10**9)  # never answer from an earlier scan
+    async with dashboard(monkeypatch, "2025-03-01T00:59:00Z") as (cluster, url):
+        site, worker = Pages(cluster, url), Worker()
+        worker.add_handler("work", site.work)
+        await cluster.serve(worker)
+        site.failing.add("ingest")
+        yield site
+
+
+def text(markup):
+    return " ".join(re.sub(r"<[^>]*>", " ", markup).split())
+
+
+async def problems(site):
+    listed = re.search(r'(?s)<ul class="attention">.*?</ul>', await site.page("/"))[0]
+    return [text(row) for row in re.findall(r"(?s)<li>.*?</li>", listed)]
+
+
+async def main_button(site, job):
+    heading = re.search(r'(?s)id="heading".*?<template', await site.page(f"/jobs/default/{job}"))[0]
+    button = r"""class="button primary" data-rpc="(.*?)" data-body='(.*?)' .*>(.*?)</button>"""
+    ((rpc, body, label),) = re.findall(button, heading)
+    return label, rpc, json.loads(body)
+
+
+async def pipeline(site):
+    await site.create("ingest", schedules=[Cron("0 1,2 * * *")], **ONCE)
+    await site.create("report", schedules=[Cron("1 2 * * *")], needs=["ingest"])
+    await site.cluster.advance("2m")
+
+
+def repair(label, first, last):
+    body = {"name": "default/ingest", "fromTime": first, "toTime": last}
+    return label, "JobService/RepairJob", body
+
+
+async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
+    await pipeline(site)
+    assert await main_button(site, "ingest") == repair("Retry the failed time", ONE, ONE)
+    assert "failed with RuntimeError: broken" in await site.page("/jobs/default/ingest")
+    site.failing.clear()
+    await site.cluster.advance("61m")
+    assert await main_button(site, "ingest") == repair("Retry the failed time", ONE, ONE)
+    page = text(await site.page("/jobs/default/ingest"))
+    assert f"Blocks 1 job: default/ingest at {ONE} failed" in page
+    assert "Failing" not in page
+    site.tocsin(f"job repair ingest --from {ONE} --to {ONE}")
+    await site.cluster.advance(5)
+    assert site.started[-2:] == ["ingest", "report"]
+    assert (await main_button(site, "ingest"))[0] == "Trigger"
+
+
+async def test_a_failure_is_listed_once_with_what_it_blocks(site):
+    await pipeline(site)
+    await site.cluster.advance("61m")
+    assert await main_button(site, "ingest") == repair("Retry the failed times", ONE, TWO)
+    (row,) = await problems(site)
+    assert row.startswith(f"Failing RuntimeError broken default/ingest default/ingest at {ONE}")
+    assert "Blocks default/report" in row
+    assert "Default/" not in await site.page("/runs/default/report/20250301T020100Z")
+
+
+async def test_a_failed_trigger_shows_its_message_and_is_retried_as_a_run(site):
+    await site.create("ingest", **ONCE)
+    await site.run("ingest")
+    run = (await site.client.get_job("ingest")).last_run
+    banner = re.search(r'(?s)<p id="outcome".*?</p>', await site.page(f"/runs/{run}"))[0]
+    assert text(banner) == "RuntimeError: broken 1 of 1 attempts used"
+    body = {"names": [run], "currentDefinition": False}
+    assert await main_button(site, "ingest") == (
+        "Retry the failed run",
+        "RunService/RetryRuns",
+        body,
+    )
+
+
+async def test_a_queue_without_a_worker_is_listed_once(site):
+    for name in ("train", "score"):
+        await site.client.apply_job(Job(name=name, handler=name, queue="gpu"))
+        await site.client.trigger(name)
+    await site.create("idle", queue="spare")
+    await site.cluster.advance("2m")
+    waiting, idle = await problems(site)
+    assert waiting.startswith("No worker No worker serves queue 'gpu' · 2 runs waiting")
+    assert idle.startswith("No worker Queues that no worker serves spare")
+    assert ">No workers<" not in await site.page("/queues")
+
+
+def test_late_runs_stay_listed_unless_a_stall_explains_them():
+    late = [overview_pb2.RunSummary(name=f"a/{queue}/1", queue=queue) for queue in ("x", "y")]
+    stall = job_pb2.Stall(kind="queue_paused", subject="x", run_count=6)
+    stalls = [job_pb2.ListStallsResponse.Group(stall=stall)]
+    for examples, count, expected in (
+        (late, 2, (late[1:], True)),
+        (late[:1], 6, ([], False)),
+        (late[:1], 7, ([], True)),
+    ):
+        summary = overview_pb2.GetOverviewResponse(late_runs=examples, late_count=count)
+        found = attention.arrange(summary, stalls, {"x", "y"}, [])
+        assert (found.late_runs, found.has_late_runs) == expected
+
+
+async def test_a_state_has_the_word_of_the_command_line(site):
+    policy = RetryPolicy(max_attempts=2, initial_backoff=timedelta(seconds=30))
+    await site.create("ingest", retry_policy=policy)
+    await site.run("ingest")
+    assert "RETRY_WAIT" in site.tocsin("run list").stdout
+    assert 'badge retry_wait">Retrying (retry_wait)<' in await site.page("/runs")
+
+
+async def test_durations_have_a_period(site):
+    await site.create("load")
+    await site.run("load")
+    await site.cluster.advance("61m")
+    assert "90th percentile" in await site.page("/jobs/default/load?durations=24h")
+    assert "No kept run finished" in await site.page("/jobs/default/load?durations=1h")
+    assert "1h, 24h, 7d" in await site.page("/jobs/default/load?durations=ever", status=400)
