@@ -1,4 +1,4 @@
-"""etcd, the API server and the Job controller on loopback, with the objects from deploy/."""
+"""etcd, the API server and its controllers on loopback, with the objects from deploy/."""
 
 import contextlib
 import http.client
@@ -33,12 +33,22 @@ def until(condition):
     return found
 
 
+def collection(kind, namespace=None, version="v1"):
+    """The path of the objects of a kind, in one namespace or in all."""
+    group = "/api/v1" if version == "v1" else f"/apis/{version}"
+    return f"{group}{f'/namespaces/{namespace}' if namespace else ''}/{kind.lower()}s"
+
+
+def path_of(pod):
+    return f"{collection('Pod', pod['metadata']['namespace'])}/{pod['metadata']['name']}"
+
+
 class ControlPlane:
     def __init__(self, folder):
         self.folder = folder
         self.port, *self._etcd_ports = free_ports(3)
         self.certificate = folder / "apiserver.crt"
-        self._token = secrets.token_hex()
+        self.admin_token = secrets.token_hex()
         self._processes = {}
 
     def start(self):
@@ -56,7 +66,7 @@ class ControlPlane:
         key = ec.generate_private_key(ec.SECP256R1())
         pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
         (folder / "accounts.key").write_bytes(pem)
-        (folder / "tokens.csv").write_text(f"{self._token},admin,1,system:masters\n")
+        (folder / "tokens.csv").write_text(f"{self.admin_token},admin,1,system:masters\n")
         self._run(
             "kube-apiserver",
             etcd_servers=clients,
@@ -76,25 +86,34 @@ class ControlPlane:
         until(self._is_ready)
         self._run(
             "kube-controller-manager",
-            kubeconfig=self.kubeconfig("admin", self._token),
-            controllers="job,garbagecollector,ttl-after-finished",
+            kubeconfig=self.kubeconfig("admin", self.admin_token),
+            controllers="job,cronjob,garbagecollector,ttl-after-finished,serviceaccount",
             secure_port=0,
             leader_elect="false",
             kube_api_qps=200,
+            kube_api_burst=400,
         )
-        self._create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "tocsin"}})
+        self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "tocsin"}})
         deploy = ROOT / "deploy/kubernetes-worker"
         for name in yaml.safe_load((deploy / "kustomization.yaml").read_text())["resources"]:
             for item in yaml.safe_load_all((deploy / name).read_text()):
-                self._create(item)
-        account = "/api/v1/namespaces/tocsin/serviceaccounts/tocsin-kubernetes-worker"
-        self.worker_token = self.call("POST", f"{account}/token", {"spec": {}})["status"]["token"]
+                self.create(item)
+        self.worker_token = self.token("tocsin", "tocsin-kubernetes-worker")
         self._wait_for_controllers()
 
     def stop(self):
         for process in self._processes.values():
             process.kill()
             process.wait()
+
+    def token(self, namespace, account, audiences=None, pod=None):
+        """A service account's token. With `pod`, it is what the kubelet projects into that pod."""
+        spec = {"audiences": audiences, "expirationSeconds": 7200}
+        if pod:
+            bound = {key: pod["metadata"][key] for key in ("name", "uid")}
+            spec["boundObjectRef"] = {"apiVersion": "v1", "kind": "Pod", **bound}
+        path = f"{collection('ServiceAccount', namespace)}/{account}/token"
+        return self.call("POST", path, {"spec": spec})["status"]["token"]
 
     def kubeconfig(self, name, token, server=None):
         cluster = {
@@ -121,7 +140,7 @@ class ControlPlane:
     def request(self, method, path, body=None, token=None):
         kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
         headers = {
-            "Authorization": f"Bearer {token or self._token}",
+            "Authorization": f"Bearer {token or self.admin_token}",
             "Content-Type": f"application/{kind}",
         }
         with contextlib.closing(self.connection()) as connection:
@@ -135,26 +154,25 @@ class ControlPlane:
         assert status < 300, answer
         return json.loads(answer)
 
-    def jobs(self):
-        return self.call("GET", JOBS)["items"]
+    def jobs(self, namespace=NAMESPACE):
+        return self.call("GET", collection("Job", namespace, "batch/v1"))["items"]
 
-    def pods(self):
-        return self.call("GET", PODS)["items"]
+    def pods(self, namespace=NAMESPACE):
+        return self.call("GET", collection("Pod", namespace))["items"]
 
-    def clear(self):
-        self.call("DELETE", JOBS, {"propagationPolicy": "Background"})
+    def clear(self, namespace=NAMESPACE):
+        jobs = collection("Job", namespace, "batch/v1")
+        self.call("DELETE", jobs, {"propagationPolicy": "Background"})
 
         def is_empty():
-            self.call("DELETE", PODS, {"gracePeriodSeconds": 0})
-            return not self.jobs() and not self.pods()
+            self.call("DELETE", collection("Pod", namespace), {"gracePeriodSeconds": 0})
+            return not self.jobs(namespace) and not self.pods(namespace)
 
         until(is_empty)
 
-    def _create(self, item):
-        group = "/api/v1" if item["apiVersion"] == "v1" else f"/apis/{item['apiVersion']}"
-        if namespace := item["metadata"].get("namespace"):
-            group += f"/namespaces/{namespace}"
-        self.call("POST", f"{group}/{item['kind'].lower()}s?fieldValidation=Strict", item)
+    def create(self, item):
+        path = collection(item["kind"], item["metadata"].get("namespace"), item["apiVersion"])
+        return self.call("POST", f"{path}?fieldValidation=Strict", item)
 
     def _wait_for_controllers(self):
         """The Job controller creates a pod, and the garbage collector deletes it."""

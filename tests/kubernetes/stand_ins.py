@@ -9,7 +9,7 @@ from collections import defaultdict
 from datetime import UTC, datetime
 from urllib.parse import parse_qs, urlsplit
 
-from tests.kubernetes.control_plane import PODS, until
+from tests.kubernetes.control_plane import NAMESPACE, path_of, until
 
 
 class _Server(http.server.ThreadingHTTPServer):
@@ -63,15 +63,19 @@ class Kubelet(_Server):
         }
         plane.call("POST", "/api/v1/nodes", {"metadata": {"name": "node"}, "status": status})
 
-    def admit(self):
+    def admit(self, namespace=NAMESPACE):
         """Waits for a new pod, and binds it."""
-        (pod,) = until(lambda: [p for p in self.plane.pods() if "nodeName" not in p["spec"]])
+        pods = self.plane.pods
+        (pod,) = until(lambda: [p for p in pods(namespace) if "nodeName" not in p["spec"]])
+        return self.bind(pod)
+
+    def bind(self, pod):
         binding = {"metadata": {"name": name_of(pod)}, "target": {"name": "node"}}
-        self.plane.call("POST", f"{PODS}/{name_of(pod)}/binding", binding)
+        self.plane.call("POST", f"{path_of(pod)}/binding", binding)
         return pod
 
-    def start(self):
-        pod = self.admit()
+    def start(self, namespace=NAMESPACE):
+        pod = self.admit(namespace)
         self.report(pod, "Running", {"running": {}})
         return pod
 
@@ -79,7 +83,7 @@ class Kubelet(_Server):
         """Gives every container the same state."""
         states = [container(each["name"], state) for each in pod["spec"]["containers"]]
         status = {"phase": phase, "containerStatuses": states, **status}
-        self.plane.call("PATCH", f"{PODS}/{name_of(pod)}/status", {"status": status})
+        self.plane.call("PATCH", f"{path_of(pod)}/status", {"status": status})
 
     def exit(self, pod, code=0, why="Error", **status):
         with self.changed:
@@ -89,14 +93,14 @@ class Kubelet(_Server):
         self.report(pod, "Failed" if code else "Succeeded", state, **status)
 
     def wait_for_deletion(self, pod):
-        path = f"{PODS}/{name_of(pod)}"
+        path = path_of(pod)
         until(lambda: "deletionTimestamp" in self.plane.call("GET", path)["metadata"])
 
     def terminate(self, pod, code=143):
         """Stops a pod once it has been deleted."""
         self.wait_for_deletion(pod)
         self.exit(pod, code)
-        self.plane.request("DELETE", f"{PODS}/{name_of(pod)}", {"gracePeriodSeconds": 0})
+        self.plane.request("DELETE", path_of(pod), {"gracePeriodSeconds": 0})
 
     def print(self, pod, text, container="main"):
         stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f000Z")

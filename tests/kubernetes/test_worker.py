@@ -1,7 +1,6 @@
 """The Kubernetes worker on a real control plane, with the role and namespace from deploy/."""
 
 import concurrent.futures
-import contextlib
 import json
 import re
 import uuid
@@ -15,10 +14,9 @@ from tests.kubernetes.control_plane import (
     PATIENCE_S,
     PODS,
     ROOT,
-    ControlPlane,
     until,
 )
-from tests.kubernetes.stand_ins import Kubelet, Network, container, name_of
+from tests.kubernetes.stand_ins import container, name_of
 from tests.support.cluster import running
 from tocsin import Client
 from tocsin.context import Context, Control
@@ -27,27 +25,6 @@ from tocsin.workers.kubernetes import Options, Runner, _attempt, connect
 from tocsin.workers.shell_environment import attempt_variables
 
 MAIN = {"name": "main", "image": "report:1"}
-
-
-@pytest.fixture(scope="module")
-def plane(tmp_path_factory):
-    with contextlib.ExitStack() as stack:
-        plane = ControlPlane(tmp_path_factory.mktemp("kubernetes"))
-        stack.callback(plane.stop)
-        plane.start()
-        yield plane
-
-
-@pytest.fixture(scope="module")
-def kubelet(plane):
-    with contextlib.closing(Kubelet(plane)) as kubelet:
-        yield kubelet
-
-
-@pytest.fixture
-def network(plane):
-    with contextlib.closing(Network(plane)) as network:
-        yield network
 
 
 class Attempt(Control):
