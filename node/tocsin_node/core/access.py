@@ -8,6 +8,7 @@ from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record
 
 ROOT = "root"  # the principal that root tokens (`auth.admins` in the cluster file) act as
+ADMIN_NAMESPACE = "admin"  # holds the subscriptions to all namespaces
 TOKEN_ID_LENGTH = 16
 SIGNED_IN_PREFIX = "oidc:"  # begins the name of each single sign-on principal
 # In a `Binding` condition, this matches a namespace name in the claim's value. The binding's roles

@@ -51,6 +51,7 @@ from tocsin_node.core.command import (
     CloseSession,
     Command,
     Complete,
+    ConfirmRelayed,
     CopyChecked,
     CopyRows,
     CreateJob,
@@ -85,6 +86,7 @@ from tocsin_node.core.command import (
     RaiseOverdue,
     RecordAction,
     RecordOldWorkers,
+    RelayEvents,
     Release,
     ReleaseRuns,
     RemoveHost,
@@ -153,6 +155,7 @@ from tocsin_node.core.rules.sharding import (
     old_workers,
     ownership,
     placement,
+    relay,
     removed_logs,
     shards,
     ties,
@@ -375,6 +378,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     RecordOldWorkers: old_workers.record_old_workers,
     CopyRows: copies.copy_rows,
     CopyChecked: copies.copy_checked,
+    RelayEvents: relay.receive,
+    ConfirmRelayed: relay.confirm,
 }
 
 # Checks that can run before a command is proposed, because they do not depend on the other commands

@@ -153,6 +153,7 @@ RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)
 ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
 INCIDENT_EVENTS = frozenset({EventKind.BLOCKED, EventKind.UNBLOCKED})  # they need schema 7
 ALARM_WATCHERS = ""  # the key in `State.subscriptions` for subscriptions to cluster alarms
+ALL_WATCHERS = "*"  # the key for subscriptions to all namespaces
 
 
 class Notify(Record, frozen=True):
@@ -165,6 +166,7 @@ class Notify(Record, frozen=True):
     after_failures: Annotated[int, Since(6)] = 0
     # Batch events into summaries, and run at most once in this interval. 0: one run per event.
     summary_ms: Annotated[int, Since(6)] = 0
+    all_namespaces: Annotated[bool, Since(7)] = False
 
 
 class Period(Record, frozen=True):

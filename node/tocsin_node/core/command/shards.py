@@ -9,6 +9,7 @@ from tocsin_node.core.command.base import Command
 from tocsin_node.core.compat import Since
 from tocsin_node.core.copies import Row
 from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
+from tocsin_node.core.relay import Position, Relayed
 from tocsin_node.core.sharding import ShardState
 
 
@@ -44,6 +45,23 @@ class KeepEvents(ShardCommand, frozen=True, tag=187):
 
     shard: int
     events: tuple[AccessEvent, ...]  # oldest first
+
+
+class RelayEvents(ShardCommand, frozen=True, tag=188):
+    """Gives the home shard the oldest events of another shard's outbox."""
+
+    schema: ClassVar[int] = 7
+
+    shard: int
+    events: tuple[Relayed, ...]  # oldest first
+
+
+class ConfirmRelayed(ShardCommand, frozen=True, tag=189):
+    """Removes events from a shard's outbox, up to a position that the home shard has received."""
+
+    schema: ClassVar[int] = 7
+
+    position: Position
 
 
 class RecordOldWorkers(ShardCommand, frozen=True, tag=180):

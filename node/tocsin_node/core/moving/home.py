@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.command import BeginMove, ReportMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -72,6 +73,12 @@ def cannot_begin(state: State, command: BeginMove) -> Rejected | None:
         return Rejected(
             Reason.SHARD_REFUSED,
             f"a move takes 1 to {NAMESPACES_MAX} namespaces, including the tied ones",
+        )
+    if state.access.is_admin_closed and ADMIN_NAMESPACE in command.namespaces:
+        return Rejected(
+            Reason.SHARD_REFUSED,
+            f"namespace {ADMIN_NAMESPACE} is for subscriptions to all namespaces, and stays in the "
+            "home shard",
         )
     if refused := target_refusal(state, command.target) or exclusive.refusal(state):
         return refused

@@ -12,7 +12,7 @@ from tocsin_node.core.access import GROUP, Binding, NamespacePolicy, Principal, 
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, teams
+from tocsin_node.core.rules import all_namespaces, checks, teams
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
@@ -90,16 +90,31 @@ def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
         added = sum(name not in stored for name in wanted)
         if added and len(stored) + added > RECORDS_MAX:
             return _too_many(kind)
-    return teams.cannot_apply(state, command) or _ties_shards(state, command)
+    return (
+        teams.cannot_apply(state, command)
+        or _ties_shards(state, command)
+        or _exposes_events(state, command)
+    )
 
 
 def _ties_shards(state: State, command: ApplyAccess) -> Rejected | None:
     if not (state.sharding.is_sharded and command.namespaces):
         return None
+    return fence_ties.grant_refusal(state, _policies_after(state, command).values())
+
+
+def _exposes_events(state: State, command: ApplyAccess) -> Rejected | None:
+    if not state.access.is_admin_closed:
+        return None
+    policies = _policies_after(state, command)
+    return all_namespaces.grant_refusal(state, policies, (*command.principals, *command.bindings))
+
+
+def _policies_after(state: State, command: ApplyAccess) -> dict[str, NamespacePolicy]:
     policies = {} if command.prune else dict(state.access.namespaces)
     for new in command.namespaces:
         policies[new.name] = _merged(state.access.policy(new.name), new) if command.merge else new
-    return fence_ties.grant_refusal(state, policies.values())
+    return policies
 
 
 def plan(state: State, command: ApplyAccess) -> list[Change]:

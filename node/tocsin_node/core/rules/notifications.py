@@ -17,6 +17,7 @@ from tocsin_node.core.cluster_records import Alarm
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
     ALARM_WATCHERS,
+    ALL_WATCHERS,
     DEFAULT_EVENTS,
     OPT_IN_EVENTS,
     AttemptOutcome,
@@ -33,14 +34,16 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
+from tocsin_node.core.relay import Relayed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, children, needs, summaries
+from tocsin_node.core.rules import all_namespaces, capacity, children, needs, summaries
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # per watched job or namespace; bounds the runs of one event
 WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no further runs
+OUTBOX_MAX = 10_000  # events that a shard keeps while the home shard does not take them
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 
@@ -56,6 +59,8 @@ def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
         upstream = state.job(after.job)
         if upstream is not None and upstream.template.notify is not None:
             return _chained(after.job)
+    if (refused := all_namespaces.job_refusal(state, name, spec)) is not None:
+        return refused
     if spec.notify is None:
         return None
     if state.dependants.get(name):
@@ -161,6 +166,8 @@ def _has_room(state: State, name: str, event: Event) -> bool:
     From schema 6, the limit on pending runs does not apply to its first `RESERVED` unfinished runs,
     nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` always applies.
     """
+    if name in state.relay.copies:
+        return len(state.relay.outbox) < OUTBOX_MAX
     own = state.run_indexes.get(name)
     unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
     if unfinished >= WAITING_MAX:
@@ -239,24 +246,29 @@ def _event_error(state: State, message: str) -> str:
     return head + (whole_lines if 2 * len(whole_lines) >= len(tail) else tail)
 
 
+def watchers(state: State, job: str) -> list[str]:
+    """The subscriptions that watch a job: by name, by its namespace, or with all namespaces."""
+    keys = job, namespace_of(job), ALL_WATCHERS
+    return [name for key in keys for name in state.subscriptions.get(key, ())]
+
+
 def _make(state: State, event: Event) -> None:
     """Makes a run of each subscription that wants the event."""
     if _watched(state, event.job) is None:
         return
-    own = state.subscriptions.get(event.job, {})
-    all_ = state.subscriptions.get(namespace_of(event.job), {})
-    for job, notify in _receivers(state, {**own, **all_}, event):
+    names = watchers(state, event.job)
+    for job, notify in _receivers(state, names, event):
         if not notify.after_failures or event.kind not in _OF_STREAKS:
             _deliver(state, job, notify, event)
         elif _streak_is_news(state, job, notify, event) and _deliver(state, job, notify, event):
-            known = {_identity(state.jobs[name]) for name in (*own, *all_)}
+            known = {_identity(state.subscription(name)) for name in names}
             reported = filter(known.__contains__, state.reported.get(event.job, ()))
             state.reported[event.job] = (*reported, _identity(job))
 
 
 def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tuple[Job, Notify]]:
     for name in sorted(names):
-        job = state.jobs[name]
+        job = state.subscription(name)
         notify = job.template.notify
         assert notify is not None, f"{name} is among the subscriptions and is none"
         if receives(notify, event.kind) and not job.paused and _is_here(state, name):
@@ -264,10 +276,12 @@ def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tup
 
 
 def _is_here(state: State, name: str) -> bool:
-    """Whether this shard owns a subscription's namespace.
+    """Whether this shard owns a subscription's namespace, or relays events to it.
 
     During a move, a shard can store a subscription that it may not create runs for.
     """
+    if name in state.relay.copies:
+        return True
     return not state.sharding.ownership or state.sharding.owns(namespace_of(name))
 
 
@@ -292,12 +306,12 @@ def _identity(job: Job) -> str:
 def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
     """Puts an event into a run of a subscription. False if it was dropped."""
     name = job.name
+    if name in state.relay.copies:
+        return _queue_for_home(state, job, event)
     if notify.summary_ms and summaries.join(state, job, event):
         return True
     if not _has_room(state, name, event):
-        before = state.dropped_events.get(name)
-        count = 1 if before is None else before.count + 1
-        state.put_dropped(Dropped(name, count, state.time_ms, state.index))
+        count_dropped(state, name, 1)
         return False
     state.entry_events += 1
     due_ms = summaries.due_ms(state, job, notify.summary_ms) if notify.summary_ms else state.time_ms
@@ -311,4 +325,26 @@ def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
     )
     run_name = f"{name}/event-{state.index}-{state.entry_events}"
     put_run(state, new_run(job, run_name, origin))
+    return True
+
+
+def deliver_relayed(state: State, job: Job, event: Event) -> None:
+    """Delivers an event that another shard has selected for a subscription."""
+    assert job.template.notify is not None, f"{job.name} is not a subscription"
+    _deliver(state, job, job.template.notify, event)
+
+
+def count_dropped(state: State, name: str, count: int) -> None:
+    before = state.dropped_events.get(name)
+    total = count if before is None else before.count + count
+    state.put_dropped(Dropped(name, total, state.time_ms, state.index))
+
+
+def _queue_for_home(state: State, copy: Job, event: Event) -> bool:
+    relay = state.relay
+    if not _has_room(state, copy.name, event):
+        relay.dropped[copy.name] = relay.dropped.get(copy.name, 0) + 1
+        return False
+    state.entry_events += 1
+    relay.outbox.append(Relayed((state.index, state.entry_events), copy.name, copy.uid, event))
     return True

@@ -30,8 +30,8 @@ from tocsin_node.core.command import (
     SweepRuns,
     UpdateJob,
 )
-from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, Run, namespace_of
-from tocsin_node.core.rules import hosts
+from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, Run
+from tocsin_node.core.rules import hosts, notifications
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
@@ -173,7 +173,7 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
         succeeded = succeeded and not family.failed
     count = len(state.dependants.get(job, ()))
     if not succeeded or job in state.failing or job in state.alerts.raised:
-        count += sum(len(state.subscriptions.get(key, ())) for key in (job, namespace_of(job)))
+        count += len(notifications.watchers(state, job))
     return count
 
 

@@ -24,13 +24,16 @@ from tocsin_node.core.model import (
     Fence,
     FinishDeadline,
     Host,
+    Job,
     Pause,
     ScopeLimits,
     namespace_of,
 )
 from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
+from tocsin_node.core.relay import Position, Relayed
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
+from tocsin_node.core.store.jobs import put_copy
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.runs import ENTER, shelve_runs
 from tocsin_node.core.store.shelves import runs_in
@@ -299,6 +302,31 @@ TABLES = (
             for event in log.events()
         ),
         lambda state, row: state.access.keep(*row),
+    ),
+    Table(
+        "admin_closed",
+        bool,
+        lambda state: [True] if state.access.is_admin_closed else [],
+        lambda state, closed: state.access.close_admin_namespace(state.index),
+    ),
+    Table("relay_copies", Job, lambda state: state.relay.copies.values(), put_copy),
+    Table(
+        "relay_outbox",
+        Relayed,
+        lambda state: state.relay.outbox,
+        lambda state, relayed: state.relay.outbox.append(relayed),
+    ),
+    Table(
+        "relay_dropped",
+        tuple[str, int],
+        lambda state: state.relay.dropped.items(),
+        lambda state, row: state.relay.dropped.update([row]),
+    ),
+    Table(
+        "relay_received",
+        tuple[int, Position],
+        lambda state: state.relay.received.items(),
+        lambda state, row: state.relay.received.update([row]),
     ),
     Table(
         "incidents",

@@ -73,6 +73,15 @@ class Access(AccessLog):
         self.removed_logs: dict[int, AccessLog] = {}  # at home, by the id of a removed shard
         # The log index of the last entry that may have reduced a caller's access. Not in snapshots.
         self.changed_index = 0
+        # The subscriptions to all namespaces, including deleted ones that still have runs.
+        self.all_watchers: dict[str, None] = {}
+        # Whether only admins may use `ADMIN_NAMESPACE`. The first such subscription sets this for
+        # good, because the logs of its deliveries outlast it.
+        self.is_admin_closed = False
+
+    def close_admin_namespace(self, index: int) -> None:
+        if not self.is_admin_closed:
+            self.is_admin_closed, self.changed_index = True, index
 
     def policy(self, namespace: str) -> NamespacePolicy:
         """A namespace's stored policy, or its default policy if none is stored."""
@@ -80,8 +89,12 @@ class Access(AccessLog):
         return self.namespaces.get(namespace) or NamespacePolicy(namespace, queues)
 
     def withholds(self, queue: str, name: str) -> bool:
-        """Whether access control bars the namespace of a job or run from using a queue."""
-        return self.enabled and queue not in self.policy(namespace_of(name)).queues
+        """Whether access control bars a job from using a queue."""
+        return (
+            self.enabled
+            and queue not in self.policy(namespace_of(name)).queues
+            and name not in self.all_watchers
+        )
 
     def capped_priority(self, namespace: str, priority: int) -> int:
         """A job's priority after the cap of its namespace."""

@@ -7,7 +7,14 @@ from collections.abc import Hashable
 from typing import TypeVar
 
 from tocsin_node.core.job_traits import has_links
-from tocsin_node.core.model import ALARM_EVENTS, ALARM_WATCHERS, Job, Notify, namespace_of
+from tocsin_node.core.model import (
+    ALARM_EVENTS,
+    ALARM_WATCHERS,
+    ALL_WATCHERS,
+    Job,
+    Notify,
+    namespace_of,
+)
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
@@ -78,6 +85,7 @@ def drop_job(state: State, name: str) -> None:
     job = state.jobs.pop(name)
     state.alerts.clear(name)
     state.tombstones.pop(name, None)
+    state.access.all_watchers.pop(name, None)
     _index_after(state, job, None)
     state.jobs_by_namespace.add(namespace_of(name), -1)
     state.links.count_queue(job.template.queue, namespace_of(name), -1)
@@ -121,6 +129,26 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
             state.calendar_jobs.setdefault(calendar, {})[job.name] = None
         for watched in _watched_by(job):
             state.subscriptions.setdefault(watched, {})[job.name] = None
+    if job is not None and job.template.notify is not None and job.template.notify.all_namespaces:
+        state.access.all_watchers[job.name] = None
+        state.access.close_admin_namespace(state.index)
+    _forget_unwatched(state)
+
+
+def put_copy(state: State, subscription: Job) -> None:
+    """Stores a copy of one of the home shard's subscriptions to all namespaces."""
+    state.relay.copies[subscription.name] = subscription
+    state.subscriptions.setdefault(ALL_WATCHERS, {})[subscription.name] = None
+
+
+def drop_copy(state: State, name: str) -> None:
+    if state.relay.copies.pop(name, None) is not None:
+        state.relay.dropped.pop(name, None)
+        _discard(state.subscriptions, ALL_WATCHERS, name)
+        _forget_unwatched(state)
+
+
+def _forget_unwatched(state: State) -> None:
     if state.failing and not state.subscriptions:
         state.failing.clear()  # `failing` is kept up to date only while there are subscriptions.
         state.reported.clear()
@@ -141,12 +169,12 @@ def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[byte
 
 def watched_by(name: str, notify: Notify) -> tuple[str, ...]:
     """The keys of a subscription in `State.subscriptions`."""
-    watched = notify.jobs or (namespace_of(name),)
+    watched = notify.jobs or (ALL_WATCHERS if notify.all_namespaces else namespace_of(name),)
     return watched if ALARM_EVENTS.isdisjoint(notify.events) else (*watched, ALARM_WATCHERS)
 
 
 def _watched_by(job: Job) -> tuple[str, ...]:
-    """What a subscription watches: jobs or its namespace, and possibly alarms."""
+    """What a subscription watches: jobs, its namespace or all, and possibly alarms."""
     notify = job.template.notify
     return () if notify is None else watched_by(job.name, notify)
 

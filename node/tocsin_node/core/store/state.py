@@ -51,6 +51,7 @@ from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.links import Links
 from tocsin_node.core.store.moves import Moves
+from tocsin_node.core.store.relay import Relay
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
@@ -161,6 +162,7 @@ class State:
         "pauses",
         "pending",
         "queue_leases",
+        "relay",
         "reported",
         "requests",
         "reruns",
@@ -218,6 +220,7 @@ class State:
         self.roster = Roster()
         self.sharding = Sharding()
         self.moves = Moves()
+        self.relay = Relay()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
@@ -313,6 +316,10 @@ class State:
         """The job of that name, or None. A deleted job that still has runs gives None too."""
         job = self.jobs.get(name)
         return None if job is None or job.deleted else job
+
+    def subscription(self, name: str) -> Job:
+        """A subscription that `subscriptions` lists. It may be a copy of one in the home shard."""
+        return self.relay.copies.get(name) or self.jobs[name]
 
     def spec_of(self, run: Run) -> JobSpec:
         """The definition that a run executes.

@@ -20,6 +20,7 @@ MOVED, COPIED, LOCAL, DERIVED = Kind
 
 SECTIONS = {
     "access_log": LOCAL,  # what happened on this shard; reads merge the logs of all shards
+    "admin_closed": COPIED,
     "admin_evicted": LOCAL,
     "alarms": LOCAL,
     "anchors": COPIED,
@@ -52,6 +53,10 @@ SECTIONS = {
     "ownership": LOCAL,
     "pauses": MOVED,
     "principals": COPIED,
+    "relay_copies": COPIED,
+    "relay_dropped": LOCAL,
+    "relay_outbox": LOCAL,  # the source shard still sends the events of a namespace that has left
+    "relay_received": LOCAL,
     "released_finished": LOCAL,  # the target shard works out its own eviction order
     "released_outputs": LOCAL,
     "removed_logs": LOCAL,
@@ -87,9 +92,11 @@ SECTIONS = {
 FIELDS = {
     "access.admin_events": LOCAL,
     "access.admin_evicted_sequence": LOCAL,
+    "access.all_watchers": DERIVED,
     "access.changed_index": LOCAL,
     "access.definition_events": LOCAL,
     "access.enabled": COPIED,
+    "access.is_admin_closed": COPIED,
     "access.last_sequence": LOCAL,
     "access.namespaces": COPIED,
     "access.principals": COPIED,
@@ -154,6 +161,10 @@ FIELDS = {
     "pauses": MOVED,
     "pending": DERIVED,
     "queue_leases": DERIVED,
+    "relay.copies": COPIED,
+    "relay.dropped": LOCAL,
+    "relay.outbox": LOCAL,
+    "relay.received": LOCAL,
     "reported": MOVED,
     "requests": MOVED,
     "requests.floor_ms": MOVED,  # the target takes the higher one

@@ -14,12 +14,13 @@ from msgspec.structs import replace
 
 from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
 from tocsin_node.core.command import CopyChecked, CopyRows
-from tocsin_node.core.model import Host, ScopeKind, ScopeLimits, ZoneRules
+from tocsin_node.core.model import Host, Job, ScopeKind, ScopeLimits, ZoneRules
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.limits import put_settings
-from tocsin_node.core.rules.sharding import seeds
+from tocsin_node.core.rules.sharding import relay, seeds
 from tocsin_node.core.rules.sharding.shards import merge_shard
 from tocsin_node.core.sharding import Anchor, Placement, Shard
+from tocsin_node.core.store.jobs import drop_copy, put_copy
 from tocsin_node.core.store.state import State
 
 
@@ -78,6 +79,14 @@ _TABLES = (
         _enable_auth,
         lambda state, key: None,  # Authentication is never turned off.
     ),
+    Table(
+        "admin_closed",
+        bool,
+        lambda state: {"closed": True} if state.access.is_admin_closed else {},
+        lambda state, closed: state.access.close_admin_namespace(state.index),
+        lambda state, key: None,  # The namespace is never opened again.
+    ),
+    Table("subscriptions", Job, relay.rows, put_copy, drop_copy),
     Table(
         "shards",
         Shard,
@@ -154,6 +163,7 @@ def marker(state: State) -> object:
         state.sharding.put_count,
         state.index if state.changed_gates else 0,
         (state.schema, state.roster.change_count, state.tzdata, len(state.zones)),
+        [state.jobs[name] for name in access.all_watchers],
     )
 
 

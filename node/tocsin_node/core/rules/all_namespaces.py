@@ -1,0 +1,121 @@
+"""Keeps the events of a subscription to all namespaces away from every team.
+
+Such a subscription is in `ADMIN_NAMESPACE`, which it closes to everyone but admins. That namespace
+stays in the home shard, which copies the subscription to the others (see sharding/relay.py). No
+other namespace may use its queue, because that team's workers would receive its deliveries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from tocsin_node.core.access import ADMIN_NAMESPACE, Binding, NamespacePolicy, Principal
+from tocsin_node.core.model import DEFAULT_NAMESPACE, JobSpec, RunState
+from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules.sharding import ownership
+from tocsin_node.core.sharding import HOME
+from tocsin_node.core.store.state import State
+
+_NAMED_MAX = 5
+_TEAM_ROLES = frozenset(
+    f"{role}:{ADMIN_NAMESPACE}" for role in ("viewer", "operator", "editor", "owner")
+)
+
+
+def is_for_all(spec: JobSpec) -> bool:
+    return spec.notify is not None and spec.notify.all_namespaces
+
+
+def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
+    """Why a definition cannot be stored, if it or the one that it replaces watches everything."""
+    access = state.access
+    if not is_for_all(spec):
+        if name not in access.all_watchers:
+            return None
+        message = (
+            f"{name} watches all namespaces, and an update cannot turn that off; keep "
+            "--all-namespaces (notify_all_namespaces in a job file), or delete it first"
+        )
+        return Rejected(Reason.PERMISSION_DENIED, message)
+    if state.sharding.shard_id != HOME:
+        message = (
+            "a subscription to all namespaces must be in the home shard; first run: "
+            f"tocsin shard move {ADMIN_NAMESPACE} --to {HOME}"
+        )
+        return Rejected(Reason.SHARDS_TIED, message, {"namespace": ADMIN_NAMESPACE})
+    if (move := state.moves.unfinished()) is not None and ADMIN_NAMESPACE in move.namespaces:
+        return ownership.moving(ADMIN_NAMESPACE)
+    problems, detail = [], {}
+    if teams := _teams(access.namespaces, spec.queue):
+        detail["queue"] = spec.queue
+        problems.append(
+            f"queue {spec.queue} is granted to {_some(teams)}, whose workers would receive every "
+            "team's errors; choose a queue that no team has, such as admin-notifications"
+        )
+    records: Iterable[Principal | Binding] = (
+        *access.principals.values(),
+        *access.sign_ins.bindings.values(),
+    )
+    if not access.is_admin_closed and (holders := _role_holders(records)):
+        problems.append(
+            f"it would close namespace {ADMIN_NAMESPACE} to everyone but admins; first remove the "
+            f"roles in that namespace from {_some(holders)}"
+        )
+    if not problems:
+        return None
+    message = f"{name} watches all namespaces: {'. Also, '.join(problems)}"
+    return Rejected(Reason.PERMISSION_DENIED, message, detail)
+
+
+def grant_refusal(
+    state: State, policies: Mapping[str, NamespacePolicy], records: Iterable[Principal | Binding]
+) -> Rejected | None:
+    """Rejects a change to access that would open such a subscription to a team.
+
+    Args:
+        policies: every stored policy as it would be after the change.
+        records: the principals and bindings that the change sets.
+    """
+    problems = [
+        f"queue {queue} cannot be granted to {_some(teams)}, because {name} uses it to deliver "
+        f"every team's errors; grant another queue, or {fix}"
+        for name in sorted(state.access.all_watchers)
+        for queue, fix in _queues(state, name)
+        if (teams := _teams(policies, queue))
+    ]
+    if holders := _role_holders(records):
+        problems.append(
+            f"{_some(holders)} cannot have a role in namespace {ADMIN_NAMESPACE}, which is only "
+            "for admins"
+        )
+    return Rejected(Reason.PERMISSION_DENIED, ". Also, ".join(problems)) if problems else None
+
+
+def _queues(state: State, name: str) -> Iterator[tuple[str, str]]:
+    """Each queue on which a subscription's events can still be delivered, and how to free it."""
+    current = state.jobs[name].template.queue
+    yield current, "give the subscription another"
+    runs = map(state.runs.__getitem__, state.runs_by_job.get(name, ()))
+    earlier = {run.template.queue for run in runs if run.state is not RunState.SUCCEEDED}
+    for queue in sorted(earlier - {current}):
+        yield queue, "first resend its undelivered events with tocsin run retry --current"
+
+
+def _teams(policies: Mapping[str, NamespacePolicy], queue: str) -> list[str]:
+    found = {name for name, policy in policies.items() if queue in policy.queues}
+    if queue == "default" and DEFAULT_NAMESPACE not in policies:
+        found.add(DEFAULT_NAMESPACE)
+    return [f"namespace {name}" for name in sorted(found - {ADMIN_NAMESPACE})]
+
+
+def _role_holders(records: Iterable[Principal | Binding]) -> list[str]:
+    return sorted(
+        f"{'binding' if isinstance(each, Binding) else 'principal'} {each.name}"
+        for each in records
+        if not _TEAM_ROLES.isdisjoint(each.roles)
+    )
+
+
+def _some(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else ""
+    return ", ".join(names[:_NAMED_MAX]) + more
