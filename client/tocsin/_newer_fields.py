@@ -45,6 +45,8 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "TriggerJobLaterRequest": ("only",),
         "Need": ("same_day",),
         "Param": ("today_zone",),
+        "PauseJobRequest": ("silent",),
+        "PauseQueueRequest": ("silent",),
     },
 }
 _SCHEMAS = {

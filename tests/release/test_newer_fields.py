@@ -16,7 +16,7 @@ EXEMPT = {
         Stall.blocked_by
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
-        Token.reinstate_until_time Job.catchup_run_count Job.warnings
+        Token.reinstate_until_time Job.catchup_run_count Job.warnings Job.silent Queue.silent
     """,
     "it only shapes the answer to a read": """
         GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size

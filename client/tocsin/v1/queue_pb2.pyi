@@ -60,6 +60,7 @@ class Queue(_message.Message):
     WAITING_RUN_COUNT_FIELD_NUMBER: _builtins.int
     WORKER_COUNT_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -82,6 +83,8 @@ class Queue(_message.Message):
     """
     worker_count: _builtins.int
     """Output only. The number of connected workers that serve the queue. 0 for a namespace."""
+    silent: _builtins.bool
+    """Output only. The pause is silent; see `PauseQueueRequest.silent`."""
     @_builtins.property
     def rate_limit(self) -> Global___RateLimit:
         """How fast runs are dispatched. Default: no limit."""
@@ -104,10 +107,11 @@ class Queue(_message.Message):
         waiting_run_count: _builtins.int = ...,
         worker_count: _builtins.int = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
+        silent: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["rate_limit", b"rate_limit", "resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "silent", b"silent", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -320,6 +324,7 @@ class PauseQueueRequest(_message.Message):
     NOTE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -329,6 +334,10 @@ class PauseQueueRequest(_message.Message):
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
+    """
+    silent: _builtins.bool
+    """Notify no subscription of its jobs' problems during the pause. Those that remain after it are
+    reported once. Needs `resume_time` and command schema 7. Pausing again replaces it.
     """
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
@@ -342,10 +351,11 @@ class PauseQueueRequest(_message.Message):
         note: _builtins.str = ...,
         request_id: _builtins.str = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
+        silent: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "note", b"note", "request_id", b"request_id", "resume_time", b"resume_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "note", b"note", "request_id", b"request_id", "resume_time", b"resume_time", "silent", b"silent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

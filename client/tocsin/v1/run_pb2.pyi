@@ -285,6 +285,11 @@ class Event(_message.Message):
     COVERS_TO_TIME_FIELD_NUMBER: _builtins.int
     COVERS_COUNT_FIELD_NUMBER: _builtins.int
     UPSTREAM_FIELD_NUMBER: _builtins.int
+    FAILED_PARTS_FIELD_NUMBER: _builtins.int
+    FAILED_PART_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_TIMES_FIELD_NUMBER: _builtins.int
+    FAILED_TIME_COUNT_FIELD_NUMBER: _builtins.int
+    NEEDED_BY_FIELD_NUMBER: _builtins.int
     INCIDENT_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
@@ -318,6 +323,10 @@ class Event(_message.Message):
     """The number of nominal times that it covers."""
     upstream: _builtins.str
     """The run that started the affected run through `Job.after`, or empty."""
+    failed_part_count: _builtins.int
+    """The number of its parts or hosts that failed."""
+    failed_time_count: _builtins.int
+    """The number of such times."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""
@@ -337,6 +346,20 @@ class Event(_message.Message):
     @_builtins.property
     def covers_to_time(self) -> _timestamp_pb2.Timestamp:
         """The last nominal time that it covers."""
+
+    @_builtins.property
+    def failed_parts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For DEAD_LETTER of a run with parts or hosts, the first 10 that failed."""
+
+    @_builtins.property
+    def failed_times(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
+        """For RECOVERED, the newest 10 nominal times whose run failed and has not succeeded since, oldest
+        first.
+        """
+
+    @_builtins.property
+    def needed_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks or will block."""
 
     @_builtins.property
     def incident(self) -> Global___Incident:
@@ -366,11 +389,16 @@ class Event(_message.Message):
         covers_to_time: _timestamp_pb2.Timestamp | None = ...,
         covers_count: _builtins.int = ...,
         upstream: _builtins.str = ...,
+        failed_parts: _abc.Iterable[_builtins.str] | None = ...,
+        failed_part_count: _builtins.int = ...,
+        failed_times: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
+        failed_time_count: _builtins.int = ...,
+        needed_by: _abc.Iterable[_builtins.str] | None = ...,
         incident: Global___Incident | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_time_count", b"failed_time_count", "failed_times", b"failed_times", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
