@@ -22,7 +22,7 @@ def test_the_files_apply_and_start_at_the_handover(run, client, tmp_path):
     assert done.stdout.endswith("0 same, 1 different, 1 refused; wrote 1 file to imported\n")
     assert "disable --now Night_Run.timer  # before 2090-01-01 02:00:00Z" in done.stderr
     assert "boot.timer" not in done.stderr
-    (file,) = (tmp_path / "imported").iterdir()
+    (file,) = (tmp_path / "imported").glob("[!.]*")
     assert "# Different: RandomizedDelaySec=60" in file.read_text()
     assert "handover" not in run("job apply -f imported").stderr
     job = client.get_job("ops/night_run")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from tocsin._imports.handover import OldJob
+
 Verdict = Literal["same", "different", "refused"]
 
 LABEL = "imported-from"  # Its value is the source, such as systemd.
@@ -25,11 +27,15 @@ class Finding:
     Attributes:
         setting: As the source writes it, such as `OnCalendar=weekly`. Never a secret value.
         detail: What it became, how it differs, or why it is refused and what to do.
+        cause: The summary's text for all findings of this kind, if `detail` contains a value.
+        bookkeeping: The difference has no effect on when or how the job runs.
     """
 
     setting: str
     verdict: Verdict
     detail: str
+    cause: str = ""
+    bookkeeping: bool = False
 
 
 @dataclass
@@ -40,26 +46,32 @@ class Imported:
         name: Its name there. The job's name is derived from it.
         where: The file or application that defines it.
         job: The keys of its job file, except `job`, `queue` and the handover's `start`.
-        stop: The command or step that stops it in the old scheduler.
+        stop: The command or step that stops it in the old scheduler, as the report shows it.
+        old: How to stop, restart and inspect it there. Without it, `stop` is a manual step.
     """
 
     name: str
     where: str
     job: dict[str, Any] = field(default_factory=dict)
     stop: str = ""
+    old: OldJob = field(default_factory=OldJob)
     findings: list[Finding] = field(default_factory=list)
 
     def same(self, setting: str, detail: str) -> None:
         self.findings.append(Finding(setting, "same", detail))
 
-    def different(self, setting: str, how: str) -> None:
-        self.findings.append(Finding(setting, "different", how))
+    def different(self, setting: str, how: str, *, cause: str = "") -> None:
+        self.findings.append(Finding(setting, "different", how, cause))
 
-    def refuse(self, setting: str, why_and_remedy: str) -> None:
-        self.findings.append(Finding(setting, "refused", why_and_remedy))
+    def bookkeeping(self, setting: str, how: str, *, cause: str = "") -> None:
+        """Records a difference that has no effect on runs, so the job still counts as the same."""
+        self.findings.append(Finding(setting, "different", how, cause, bookkeeping=True))
+
+    def refuse(self, setting: str, why_and_remedy: str, *, cause: str = "") -> None:
+        self.findings.append(Finding(setting, "refused", why_and_remedy, cause))
 
     @property
     def verdict(self) -> Verdict:
-        """The worst verdict of its settings."""
-        found = {finding.verdict for finding in self.findings}
+        """The worst verdict of its settings, apart from bookkeeping."""
+        found = {finding.verdict for finding in self.findings if not finding.bookkeeping}
         return "refused" if "refused" in found else "different" if "different" in found else "same"

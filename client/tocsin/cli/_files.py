@@ -13,6 +13,8 @@ from tocsin._input import files
 from tocsin.cli import _output
 from tocsin.cli._values import ParamType
 
+HANDOVER_FOLDER = ".handover"  # An import's report and scripts, beside its job files.
+
 recursive_option = click.option(
     "-R",
     "--recursive",
@@ -44,8 +46,8 @@ def list_files(
     listing = files.list_files(paths, recursive=recursive, suffixes=suffixes)
     if listing.skipped:
         warn([f"skipped {', '.join(listing.skipped)}; pass --recursive to read them"])
-    if listing.ignored:
-        _output.note(f"note: skipped, hidden or not YAML or JSON: {', '.join(listing.ignored)}")
+    if ignored := [name for name in listing.ignored if Path(name).name != HANDOVER_FOLDER]:
+        _output.note(f"note: skipped, hidden or not YAML or JSON: {', '.join(ignored)}")
     return listing
 
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-import shlex
-from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, TypeVar
@@ -14,24 +12,26 @@ from typing import Any, TypeVar
 import click
 
 from tocsin._imports.job_files import job_file, job_names
-from tocsin._imports.report import DEFINITIONS_MAX, Finding, Imported
+from tocsin._imports.report import DEFINITIONS_MAX, Imported
+from tocsin._imports.summary import some
+from tocsin._input.files import source_name
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_documents import read_what_is_good
 from tocsin._specs.relative_times import parse_time, resolve_time
 from tocsin._specs.times import known_zone, shown_instant, zone_name
 from tocsin.cli import _bridge, _output
-from tocsin.cli._files import BadInput
-from tocsin.cli._json import instant_json
+from tocsin.cli._files import HANDOVER_FOLDER, BadInput
 from tocsin.cli._needs_node import INSTALL, has_node
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._values import Parsed, usage_errors
-from tocsin.types import Fire
+from tocsin.cli.importing import _handover, _report
+from tocsin.cli.importing._report import Result
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 EXIT_REFUSED = 4  # as for `tocsin crontab import`
 TIMES_SHOWN = 3
-NAMES_SHOWN = 3
+SKIPPED_SHOWN = 3
 
 
 def _zone(text: str) -> str:
@@ -90,15 +90,29 @@ def import_options(function: Function) -> Function:
 
 
 @dataclass
-class _Result:
-    imported: Imported
-    name: str
-    path: Path
-    text: str = ""  # empty if refused
-    scheduled: bool = False
-    paused: bool = False
-    queue: str = ""
-    fires: Sequence[Fire] = ()
+class SkippedFiles:
+    """The unreadable or unrelated files that an import leaves out of a folder.
+
+    Attributes:
+        named: The paths on the command line. An error in one of these stops the import.
+        strict: Whether any such file stops the import.
+    """
+
+    named: Sequence[str]
+    strict: bool
+    reasons: dict[str, str] = field(default_factory=dict)
+
+    def add(self, file: str, reason: str) -> None:
+        """Raises BadInput if the file must not be skipped."""
+        if self.strict or Path(file) in map(Path, self.named):
+            raise BadInput(f"{source_name(file)}: {reason}")
+        self.reasons[file] = reason
+
+
+def handover_folder(source: str, options: Mapping[str, Any]) -> Path:
+    """Where the report and the scripts go. Each prefix has its own, as it may be another host."""
+    name = f"{source}-{options['prefix']}" if options["prefix"] else source
+    return Path(options["out"], HANDOVER_FOLDER, name)
 
 
 def finish(
@@ -108,6 +122,8 @@ def finish(
     options: dict[str, Any],
     *,
     notes: Sequence[str] = (),
+    skipped: SkippedFiles | None = None,
+    extra_files: Mapping[str, str] | None = None,
 ) -> None:
     """Validates the jobs, writes their files, and prints the report and the handover steps.
 
@@ -115,37 +131,39 @@ def finish(
         source: The old scheduler, such as `systemd`.
         options: The values of `import_options`. A `tz` among them applies to `--start`.
         notes: What applies to all jobs, such as which worker to start.
+        extra_files: The text of further files for the handover folder, by name.
     """
+    left_out = skipped.reasons if skipped else {}
+    _note_skipped(left_out)
     if not found:
         raise BadInput("found nothing to import")
     if len(found) > DEFINITIONS_MAX:
         raise BadInput(f"found {len(found)} definitions; the limit is {DEFINITIONS_MAX}")
     start = _handover_time(options)
-    results: list[_Result] = []
+    results: list[Result] = []
     seen: dict[str, Imported] = {}
     names = job_names([each.name for each in found], options["prefix"] or "")
     for each, name in zip(found, names, strict=True):
         if (first := seen.setdefault(name, each)) is not each:
-            each.refuse("name", f"also defined in {first.where}; import it with another --prefix")
-        result = _Result(each, f"{options['namespace']}/{name}", options["out"] / f"{name}.yaml")
+            remedy = "import it with another --prefix"
+            detail = f"also defined in {first.where}; {remedy}"
+            each.refuse("name", detail, cause=f"defined twice; {remedy}")
+        result = Result(each, f"{options['namespace']}/{name}", options["out"] / f"{name}.yaml")
         if each.verdict != "refused":
             _render(result, source, options["queue"] or "", start)
         results.append(result)
     accepted = [result for result in results if result.text]
     rejected = options["strict"] and len(accepted) < len(results)
     written = bool(accepted) and not options["dry_run"] and not rejected
+    folder = handover_folder(source, options)
     if written:
-        _write(accepted, options["out"], force=options["force"])
-    if settings.output == "name":
-        click.echo("".join(f"{result.name}\n" for result in accepted), nl=False)
-        _note_refusals(found)
-    else:
-        _output.show_object(
-            settings,
-            lambda: _report_json(results, start, written=written),
-            name="",
-            text=lambda: _print_report(settings, results, options["out"] if written else None),
-        )
+        files = {
+            **(extra_files or {}),
+            **_handover.files(source, accepted, folder, start),
+            _report.FILE: _report.file_text(results, left_out),
+        }
+        _write(accepted, options["out"], folder, files, force=options["force"])
+    _report.show(settings, results, start, left_out, folder if written else None)
     for result in results:
         if not result.text and seen[result.path.stem] is result.imported and result.path.exists():
             _output.note(f"warning: {result.path} exists, but {result.name} is now refused")
@@ -159,19 +177,18 @@ def finish(
             _output.note(f"note: {note}")
         _note_grants(options["namespace"], accepted)
         if written:
-            _print_handover(source, accepted, options["out"], start)
+            _handover.print_steps(source, accepted, folder, start)
 
 
-def _note_refusals(found: Sequence[Imported]) -> None:
-    for each in found:
-        for finding in each.findings:
-            if finding.verdict == "refused":
-                _output.note(
-                    f"refused: {each.name} ({each.where}): {finding.setting}: {finding.detail}"
-                )
+def _note_skipped(reasons: Mapping[str, str]) -> None:
+    files = list(reasons)
+    for file in files[:SKIPPED_SHOWN]:
+        _output.note(f"warning: skipped {file}: {reasons[file]}")
+    if others := files[SKIPPED_SHOWN:]:
+        _output.note(f"warning: also skipped {some(others)}; the full report has the reasons")
 
 
-def _note_grants(namespace: str, results: Sequence[_Result]) -> None:
+def _note_grants(namespace: str, results: Sequence[Result]) -> None:
     queues = {result.queue for result in results}
     if namespace == "default":
         queues.discard("default")  # A new cluster has this grant.
@@ -190,7 +207,7 @@ def _handover_time(options: dict[str, Any]) -> datetime | None:
     return start.replace(microsecond=0)
 
 
-def _render(result: _Result, source: str, queue: str, start: datetime | None) -> None:
+def _render(result: Result, source: str, queue: str, start: datetime | None) -> None:
     """Sets the file's text and the next times, or refuses a job that `apply` would reject."""
     text = job_file(result.imported, result.name, source=source, queue=queue, start=start)
     read = read_what_is_good({result.path.name: text})
@@ -209,12 +226,15 @@ def _render(result: _Result, source: str, queue: str, start: datetime | None) ->
         if job.schedules:
             after = start and start - timedelta(seconds=1)
             result.fires = _bridge.preview_offline(job.schedules, after, TIMES_SHOWN).fires
-    result.text, result.scheduled = text, bool(job.schedules)
+    result.text, result.schedules = text, job.schedules
     result.paused = job.start_paused
     result.queue = job.queue or "default"
 
 
-def _write(results: Sequence[_Result], folder: Path, *, force: bool) -> None:
+def _write(
+    results: Sequence[Result], out: Path, folder: Path, files: Mapping[str, str], *, force: bool
+) -> None:
+    """Writes the job files to `out`, and the other files to the handover folder."""
     try:
         edited = [
             str(result.path)
@@ -223,89 +243,13 @@ def _write(results: Sequence[_Result], folder: Path, *, force: bool) -> None:
         ]
         if edited and not force:
             raise click.UsageError(
-                f"no files were written, because these have other content: {_some(edited)}; "
+                f"no files were written, because these have other content: {some(edited)}; "
                 "pass --force to replace them, or --prefix if they are other jobs"
             )
         folder.mkdir(parents=True, exist_ok=True)
         for result in results:
             result.path.write_bytes(result.text.encode())
+        for name, text in files.items():
+            (folder / name).write_bytes(text.encode(errors="surrogateescape"))
     except OSError as error:
-        raise click.ClickException(f"cannot write to {folder}: {error.strerror}") from error
-
-
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(names[:NAMES_SHOWN]) + more
-
-
-def _print_report(settings: Settings, results: Sequence[_Result], folder: Path | None) -> None:
-    for result in results:
-        imported = result.imported
-        click.echo(_output.safe(f"{imported.name} ({imported.where}) -> {result.name}"))
-        lines: list[tuple[str, str | list[str]]] = [
-            (f"  {finding.verdict}", f"{_short(finding, settings)}: {finding.detail}")
-            for finding in imported.findings
-        ]
-        if result.fires:
-            times = ", ".join(fire.local_time for fire in result.fires)
-            lines.append(("  next", f"paused; if resumed: {times}" if result.paused else times))
-        _output.fields(lines)
-        click.echo()
-    counts = Counter(result.imported.verdict for result in results)
-    summary = ", ".join(f"{counts[each]} {each}" for each in ("same", "different", "refused"))
-    files = len(results) - counts["refused"]
-    done = f"wrote {files} file{'s' * (files != 1)} to {folder}" if folder else "no files written"
-    click.echo(_output.safe(f"{summary}; {done}"))
-
-
-def _short(finding: Finding, settings: Settings) -> str:
-    fits = len(finding.setting) <= 80 or settings.output == "wide"
-    return finding.setting if fits else f"{finding.setting[:77]}..."
-
-
-def _print_handover(
-    source: str, results: Sequence[_Result], folder: Path, start: datetime | None
-) -> None:
-    apply = f"tocsin job apply -f {shlex.quote(str(folder))}"
-    _output.note("To hand over, review the files and start the workers. Then:")
-    if start is None:
-        _output.note(f"1. Stop the jobs in {source}:")
-    else:
-        _output.note(f"1. Before {shown_instant(start)}, run: {apply}")
-        _output.note(
-            f"2. Stop each job in {source} after its last run before that time, and before its "
-            "first run in Tocsin:"
-        )
-    for result in results:
-        if result.imported.stop and result.scheduled:
-            first = (
-                f"  # before {shown_instant(result.fires[0].time)}"
-                if start and result.fires and not result.paused
-                else ""
-            )
-            _output.note(f"     {result.imported.stop}{first}")
-    if start is None:
-        _output.note(f"2. Run: {apply}")
-        _output.note("Neither scheduler runs a time between these steps. --start avoids that gap.")
-
-
-def _report_json(
-    results: Sequence[_Result], start: datetime | None, *, written: bool
-) -> dict[str, Any]:
-    return {
-        "written": written,
-        "start": start and instant_json(start),
-        "jobs": [
-            {
-                "source": result.imported.where,
-                "name": result.imported.name,
-                "job": result.name,
-                "verdict": result.imported.verdict,
-                "file": str(result.path) if result.text else None,
-                "settings": [vars(finding) for finding in result.imported.findings],
-                "nextTimes": [instant_json(fire.time) for fire in result.fires],
-                "stop": result.imported.stop,
-            }
-            for result in results
-        ],
-    }
+        raise click.ClickException(f"cannot write to {out}: {error.strerror}") from error

@@ -1,0 +1,136 @@
+"""Writes the steps of a handover, and the way back, as POSIX shell scripts.
+
+Names come from the imported files. They appear only as quoted words, never in comments.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+
+from tocsin._imports.handover import PAUSED_AT, Command, OldJob
+from tocsin._imports.job_files import instant_text
+from tocsin._imports.plan import Step
+
+STOP_FILE = "stop.sh"
+BACK_FILE = "back.sh"
+
+_COMBINED_MAX = 200  # jobs in one command
+
+_REPORTING = """\
+status=0
+problem() { printf '%s: %s\\n' "$1" "$2" >&2; status=1; }
+"""
+
+_STOP = f"""\
+#!/bin/sh
+# Stops the old jobs in the order of their deadlines. Written by `tocsin import`.
+# A step waits until the job's last run before the handover has started. --now skips the waits.
+# Exits with 1 if a step failed, was late or must be done by hand. It is safe to run again.
+case "$*" in
+  '') waits=yes ;;
+  --now) waits=no ;;
+  *) echo 'usage: sh stop.sh [--now]' >&2; exit 2 ;;
+esac
+{_REPORTING}\
+wait_until() {{
+  [ "$waits" = yes ] && [ "$(date +%s)" -lt "$1" ] || return 0
+  echo "waiting until $2" >&2
+  while [ "$(date +%s)" -lt "$1" ]; do sleep 1; done
+}}
+deadline() {{
+  [ "$(date +%s)" -lt "$1" ] || problem "$3" "both schedulers may have run the times since $2"
+}}
+"""
+
+_BACK = f"""\
+#!/bin/sh
+# Pauses the imported jobs, then starts the old ones again. Written by `tocsin import`.
+# The arguments go to tocsin, such as -c cluster.yaml.
+# Exits with 1 if a step failed or must be done by hand. It is safe to run again.
+{_REPORTING}"""
+
+
+def stop_script(steps: Sequence[Step]) -> str:
+    """Jobs that were already off in the old scheduler have no step."""
+    parts = [_STOP]
+    active = by_deadline([step for step in steps if not step.paused])
+    for group in _groups(active, lambda old: old.stop):
+        step, jobs = group[0], _jobs(group)
+        lines = []
+        if stop_time := max(filter(None, (each.stop_time for each in group)), default=None):
+            lines.append(f"wait_until {int(stop_time.timestamp())} {instant_text(stop_time)}")
+        if step.old.stop:
+            commands = _commands(step.old.stop, [each.old.stop[0][-1] for each in group[1:]])
+            lines.append(f"{commands} ||\n  problem {jobs} 'not stopped'")
+        else:
+            lines.append(f"problem {jobs} {_word(f'do this by hand: {step.stop}')}")
+        if step.deadline and step.old.stop:
+            time = step.deadline
+            lines.append(f"deadline {int(time.timestamp())} {instant_text(time)} {jobs}")
+        parts.append("".join(f"{line}\n" for line in lines))
+    return "\n".join([*parts, 'exit "$status"\n'])
+
+
+def back_script(steps: Sequence[Step]) -> str:
+    """Jobs that were already off in the old scheduler are paused, and stay off there."""
+    active = by_deadline([step for step in steps if not step.paused])
+    ordered = [*active, *(step for step in steps if step.paused)]
+    if not ordered:
+        return _BACK
+    names = " \\\n  ".join(_word(step.job) for step in ordered)
+    parts = [
+        _BACK,
+        f'paused=$(tocsin import pause "$@" -o table -- \\\n  {names}\n) || {{\n'
+        "  echo 'no old job was started, but some new ones may be paused; run this again' >&2\n"
+        "  exit 1\n}\n"
+        "# Each job's name, and the instant up to which Tocsin has handled its times.\n"
+        "set -- $paused\n",
+    ]
+    for group in _groups(active, lambda old: old.back, by_time=False):
+        step, jobs = group[0], _jobs(group)
+        if step.old.back:
+            commands = _commands(step.old.back, [each.old.back[0][-1] for each in group[1:]])
+            action = f"{commands} ||\n  problem {jobs} 'not started'"
+        else:
+            action = f"problem {jobs} {_word(f'do this by hand: {step.old.back_by_hand}')}"
+        parts.append(f"{action}\nshift {2 * len(group)}\n")
+    return "\n".join([*parts, 'exit "$status"\n'])
+
+
+def by_deadline(steps: Sequence[Step]) -> list[Step]:
+    """Steps without a deadline come last."""
+    return sorted(steps, key=lambda step: step.deadline.timestamp() if step.deadline else math.inf)
+
+
+def _groups(
+    steps: Sequence[Step], commands: Callable[[OldJob], Sequence[Command]], *, by_time: bool = True
+) -> Iterator[list[Step]]:
+    """Consecutive steps that one command can do. With `by_time`, they share a deadline."""
+
+    def key(step: Step) -> object:
+        if not step.old.combine or not commands(step.old):
+            return step.job
+        return commands(step.old)[0][:-1], by_time and step.deadline
+
+    for _, group in itertools.groupby(steps, key):
+        while chunk := list(itertools.islice(group, _COMBINED_MAX)):
+            yield chunk
+
+
+def _jobs(group: Sequence[Step]) -> str:
+    return _word(", ".join(step.job for step in group))
+
+
+def _commands(commands: Sequence[Command], more: Sequence[str]) -> str:
+    """`more` has the last word of each further job of a combined command."""
+    lines = " &&\n  ".join(" ".join(map(_word, command)) for command in commands)
+    return " \\\n  ".join([lines, *(_word(word, job) for job, word in enumerate(more, start=1))])
+
+
+def _word(text: str, job: int = 0) -> str:
+    """Quotes a word. `job` counts from the first job that back.sh has not yet shifted away."""
+    parts = [shlex.quote(part) if part else "" for part in text.split(PAUSED_AT)]
+    return f'"${{{2 * job + 2}}}"'.join(parts).replace("\0", "?") or "''"

@@ -1,0 +1,63 @@
+"""`tocsin import pause`: the first step of the way back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin._imports.job_files import instant_text
+from tocsin.cli import _output
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.errors import NotFound
+from tocsin.schedule import At
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+
+@click.command(short_help="Pause imported jobs, as the first step of back.sh.")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@global_options
+@pass_settings
+def pause(settings: Settings, /, *, names: Sequence[str]) -> None:
+    """Pause jobs, and print the instant up to which Tocsin has handled the times of each.
+
+    An import's back.sh runs this, so that the old scheduler continues from that instant. For a job
+    that is missing or already paused, it is the current time.
+
+    \b
+    Examples:
+      tocsin import pause default/backup
+    """
+    with settings.client() as client:
+        times = {name: instant_text(_pause(client, name)) for name in names}
+    _output.show_object(
+        settings,
+        lambda: {"jobs": [{"job": name, "handledTime": time} for name, time in times.items()]},
+        name="",
+        text=lambda: _output.fields(times.items()),
+    )
+
+
+def _pause(client: Client, name: str) -> datetime:
+    now = datetime.now(UTC)
+    try:
+        job = client.get_job(name)
+    except NotFound:
+        _output.note(f"warning: {name} does not exist in this cluster")
+        return now
+    if job.paused and job.resume_time is None:
+        # The old scheduler may have run it since, and an earlier instant would repeat that run.
+        if job.occurrence_run_count:
+            _output.note(f"warning: {name} was already paused; the times since then are left out")
+        return now
+    job = client.pause_job(name, note="handed back to the old scheduler")
+    handled = job.mark_time or job.create_time or now
+    starts = [each.start_time for each in job.schedules if not isinstance(each, At)]
+    if first := min(filter(None, starts), default=None):
+        # The times before the handover belonged to the old scheduler.
+        handled = max(handled, min(now, first - timedelta(seconds=1)))
+    return handled
