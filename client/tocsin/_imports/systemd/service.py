@@ -24,6 +24,7 @@ _NOT_APPLIED = {
     r"OnFailure|OnSuccess": "that unit is not started; use `after` or `tocsin notification`",
     r"Nice|(IO|CPU)(Scheduling\w+|Weight)": "the command has the worker's priority",
     r"Syslog\w+|LogLevelMax": "output goes to the run's log",
+    r"TimeoutStopFailureMode": "a command that does not stop is killed, without a core dump",
     r"Restart\w+|StartLimit\w+": "set retries with `max_attempts` and `retry_initial`",
 }
 

@@ -13,12 +13,14 @@ from typing import Any
 from tocsin._imports.cron import SCHEDULES_MAX
 from tocsin._imports.report import DEFINITIONS_MAX, LEASE, Imported, Refusal
 from tocsin._imports.systemd.commands import expand
+from tocsin._imports.systemd.handover import old_job, stop_command
 from tocsin._imports.systemd.service import Service, common_setting, start_with_systemctl
 from tocsin._imports.systemd.times import parse_event, parse_span
 from tocsin._imports.systemd.units import TRIGGER, UNIT_NAME, SearchPath, Setting, Unit, template_of
 from tocsin._input.files import FileError, folder_entries
 from tocsin._specs.times import shown_duration
 
+_REPEATING = ("OnCalendar", "OnUnitActiveSec", "OnUnitInactiveSec")
 _JITTER_MAX = timedelta(hours=24)
 _DESCRIPTION_CHARS_MAX = 200
 
@@ -40,8 +42,7 @@ def import_timers(
             raise FileError(path, f"too many timers; the limit is {DEFINITIONS_MAX}")
     found = []
     for name, search in timers.values():
-        manager = "systemctl --user" if search.is_user else "systemctl"
-        stop = f"{manager} disable --now {shlex.quote(name)}"
+        stop = shlex.join(stop_command(name, search))
         imported = Imported(name.removesuffix(".timer"), str(search.find(name) or name), stop=stop)
         try:
             _translate(name, search, imported, zone=zone, now=now, systemctl=systemctl)
@@ -99,6 +100,7 @@ def _translate(
     timer = search.load(name)
     imported.job |= {"schedules": []}
     policies = {"overlap": "queue_one", "misfire": "skip", "max_attempts": 1, "lease": LEASE}
+    service_name = expand(timer.value("Timer", "Unit"), name) or f"{imported.name}.service"
     for setting in timer.settings:
         try:
             if setting.section == "Timer" and TRIGGER.fullmatch(setting.key):
@@ -106,7 +108,7 @@ def _translate(
             elif setting.section == "Timer":
                 _policy(setting, timer, imported, policies)
             elif not common_setting(setting, imported):
-                raise Refusal("it has no equivalent; move it to the service and pass --systemctl")
+                _requirement(setting, timer, service_name, imported)
         except Refusal as refusal:
             imported.refuse(str(setting), str(refusal))
     if not imported.job["schedules"] and imported.verdict != "refused":
@@ -114,7 +116,6 @@ def _translate(
     if search.is_installed and name not in search.enabled:
         policies["paused"] = True
         imported.different(name, "it is not enabled, so the job is created paused")
-    service_name = expand(timer.value("Timer", "Unit"), name) or f"{imported.name}.service"
     if not service_name.endswith(".service") or not UNIT_NAME.fullmatch(service_name):
         raise Refusal("it starts something other than a service; create a job by hand")
     service = search.load(service_name)
@@ -127,6 +128,25 @@ def _translate(
     else:
         Service(service, imported, is_user=search.is_user).translate()
     imported.job |= policies
+    if imported.verdict != "refused":
+        imported.old = old_job(timer, search)
+
+
+def _requirement(setting: Setting, timer: Unit, service: str, imported: Imported) -> None:
+    """Reports a setting of the timer's [Unit] section. systemd applies it when the timer starts."""
+    key = setting.key if setting.section == "Unit" else ""
+    if key.startswith(("Condition", "Assert")):
+        how = "not applied: systemd checks it when the timer starts; the job runs on any worker"
+    elif key in ("Requires", "Requisite", "BindsTo") and all(
+        unit == service or unit.endswith(".target")
+        for unit in expand(setting.value, timer.name).split()
+    ):
+        how = "not applied: the job starts no unit when it is created, and does not stop with one"
+    else:
+        raise Refusal(
+            "a job has no equivalent; remove it from the timer, or move it to the service"
+        )
+    imported.different(str(setting), how)
 
 
 def _description(text: str, unit: str) -> str:
@@ -145,7 +165,9 @@ def _trigger(
         added = event.schedules(now)
         crons = " and ".join(dict.fromkeys(each["cron"] for each in added))
         if difference := event.difference(now):
-            imported.different(shown, f"cron: {crons} in {event.zone}; {difference}")
+            imported.different(
+                shown, f"cron: {crons} in {event.zone}; {difference}", cause=difference
+            )
         else:
             imported.same(shown, f"cron: {crons} in {event.zone}")
     elif setting.key == "OnUnitActiveSec":
@@ -157,12 +179,13 @@ def _trigger(
             shown,
             f"every: {shown_duration(span)}, counted from a fixed start; systemd counts from the "
             "service's last start, even a manual one",
+            cause="counted from a fixed start, not from the service's last start",
         )
     elif setting.key == "OnUnitInactiveSec":
         raise Refusal("Tocsin cannot count from the end of a run; use OnUnitActiveSec")
     elif setting.key not in ("OnBootSec", "OnStartupSec", "OnActiveSec"):
         raise Refusal("it is not a known setting; correct it")
-    elif timer.all("Timer", "OnCalendar") or timer.all("Timer", "OnUnitActiveSec"):
+    elif any(timer.all("Timer", key) for key in _REPEATING):
         imported.different(shown, "not applied: there is no extra run after a host starts")
         return
     else:
@@ -196,7 +219,7 @@ def _policy(setting: Setting, timer: Unit, imported: Imported, policies: dict[st
             else:
                 policies["jitter"] = shown_duration(span)
                 how = "one fixed offset for the job, not one for each run or host"
-                imported.different(shown, f"jitter: {policies['jitter']}, {how}")
+                imported.different(shown, f"jitter: {policies['jitter']}, {how}", cause=how)
         case "FixedRandomDelay":
             imported.same(shown, "see RandomizedDelaySec")
         case "AccuracySec":

@@ -18,9 +18,28 @@ LINE_CHARS_MAX = 32_000  # with its continuation lines
 UNIT_NAME = re.compile(r"[A-Za-z0-9:_.\\][A-Za-z0-9:_.\\@-]{0,240}\.(timer|service)")
 
 # Highest priority first.
-_SYSTEM_FOLDERS = tuple(
-    f"{prefix}/systemd/system" for prefix in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib")
+_SYSTEM_FOLDERS = (
+    "/etc/systemd/system.control",
+    "/run/systemd/system.control",
+    "/run/systemd/transient",
+    "/run/systemd/generator.early",
+    "/etc/systemd/system",
+    "/etc/systemd/system.attached",
+    "/run/systemd/system",
+    "/run/systemd/system.attached",
+    "/run/systemd/generator",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+    "/run/systemd/generator.late",
 )
+_HOME_FOLDERS = (
+    "/.config/systemd/user.control",
+    "/.config/systemd/user",
+    "/.local/share/systemd/user",
+)
+# `systemctl disable` removes links only from these.
+_CONFIG_FOLDERS = ("/etc/systemd/system", "/.config/systemd/user")
 # Settings that accumulate. For the others, the last value counts.
 _LISTS = re.compile(
     r"On(Calendar|\w+Sec|Failure|Success)|Exec\w+|Environment\w*|Condition\w+|Assert\w+"
@@ -68,28 +87,29 @@ class Unit:
 class SearchPath:
     """The folders in which a timer's service and drop-ins are looked up.
 
-    For one of systemd's own system folders, these are all of them, under the same root. For any
-    other folder, only itself.
+    For one of systemd's own system folders, these are all of them, under the same root. The same
+    holds for those in a user's home. For any other folder, only itself.
     """
 
     def __init__(self, folder: Path) -> None:
         absolute = os.path.abspath(folder)
-        known = next((each for each in _SYSTEM_FOLDERS if absolute.endswith(each)), "")
+        group = _HOME_FOLDERS if absolute.endswith(_HOME_FOLDERS) else _SYSTEM_FOLDERS
+        known = next((each for each in group if absolute.endswith(each)), "")
         self.is_installed = bool(known)
-        self.is_user = absolute.endswith("/systemd/user")
+        self.is_user = absolute.endswith(("/systemd/user", "/systemd/user.control"))
         self._root = absolute.removesuffix(known)
-        self.folders = [Path(self._root + each) for each in _SYSTEM_FOLDERS] if known else [folder]
+        self.folders = [Path(self._root + each) for each in group] if known else [folder]
 
     @cached_property
     def enabled(self) -> set[str]:
         """The names of the units that another unit wants or requires."""
-        return {
-            link.name
-            for folder in self.folders
-            for wants in _entries(folder)
-            if wants.suffix in (".wants", ".requires")
-            for link in _entries(wants)
-        }
+        return _wanted(self.folders)
+
+    @cached_property
+    def enabled_by_vendor(self) -> set[str]:
+        """Those of them that `systemctl disable` does not disable."""
+        others = [each for each in self.folders if not str(each).endswith(_CONFIG_FOLDERS)]
+        return _wanted(others) if self.is_installed else set()
 
     def find(self, name: str) -> Path | None:
         """The file of a unit, or else of its template."""
@@ -143,6 +163,16 @@ class SearchPath:
                     if path.suffix == ".conf" and not path.name.startswith("."):
                         chosen.setdefault(path.name, path)
         return [path for _, path in sorted(chosen.items())]
+
+
+def _wanted(folders: list[Path]) -> set[str]:
+    return {
+        link.name
+        for folder in folders
+        for wants in _entries(folder)
+        if wants.suffix in (".wants", ".requires")
+        for link in _entries(wants)
+    }
 
 
 def _entries(folder: Path) -> list[Path]:
