@@ -1,5 +1,6 @@
 """What the entries of a Celery application become."""
 
+import enum
 import json
 import os
 import random
@@ -10,6 +11,7 @@ import sys
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+import celery
 import pytest
 from celery import Celery
 from celery.schedules import crontab, schedule
@@ -18,7 +20,7 @@ from tests.support.imports import NOW, findings, job_of
 from tocsin import Cron, Param
 from tocsin._imports.celery import import_schedule
 from tocsin.testing import Cluster
-from tocsin.workers.celery import create_celery_worker
+from tocsin.workers.celery import CeleryError, create_celery_worker
 
 
 def new_app(**settings):
@@ -188,3 +190,22 @@ def test_a_task_that_the_application_does_not_define_is_pointed_out():
 
     assert "does not define it" in findings(one(app, task="typo"), "same")["task typo"]
     assert "does not define it" not in findings(one(app, task="known"), "same")["task known"]
+
+
+def test_enums_and_expire_seconds_become_options_that_celery_understands():
+    queues = enum.StrEnum("queues", ["slow"])
+    imported = one(options={"queue": queues.slow, "expire_seconds": 60})
+    options = json.loads(job_of(imported).payload)["options"]
+    assert options == {"queue": "slow", "expires": 60}
+
+
+def test_the_limit_is_checked_before_any_entry_is_translated():
+    with pytest.raises(CeleryError, match="limit"):
+        import_schedule(new_app(beat_schedule=dict.fromkeys(range(10_001))), "app", now=NOW)
+
+
+@pytest.mark.parametrize(("version", "verdict"), [((5, 4, 0), "different"), ((5, 5, 0), "same")])
+def test_a_skipped_time_depends_on_celerys_version(monkeypatch, version, verdict):
+    monkeypatch.setattr(celery, "VERSION", version)
+    assert one(new_app(timezone="Europe/Berlin"), schedule=crontab(30, 2)).verdict == verdict
+    assert one(new_app(timezone="Europe/Berlin"), schedule=crontab(30, 4)).verdict == "same"

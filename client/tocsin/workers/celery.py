@@ -44,6 +44,7 @@ def load_app(reference: str) -> Any:
         with contextlib.redirect_stdout(sys.stderr), _signal_errors():
             app = find_app(reference)
             if isinstance(app, celery.Celery):
+                app.set_default()  # A handler's thread has no current application.
                 app.loader.import_default_modules()
                 app.finalize()
                 app.conf.get("beat_schedule")  # The first read runs `on_after_configure`.

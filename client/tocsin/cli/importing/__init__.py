@@ -9,6 +9,10 @@ from tocsin.cli._options import global_options
 
 _COMMANDS = {
     "celery": ("tocsin.cli.importing.celery", "Import the schedule of Celery beat."),
+    "celery-rows": (
+        "tocsin.cli.importing.celery_rows:celery_rows",
+        "Disable or enable django-celery-beat's entries.",
+    ),
     "check": ("tocsin.cli.importing.check", "Check that one scheduler runs each imported job."),
     "crontab": ("tocsin.cli.crontab:import_", "Create a job for each crontab entry."),
     "kubernetes": ("tocsin.cli.importing.kubernetes", "Import Kubernetes CronJobs."),

@@ -24,6 +24,7 @@ def celery(settings: Settings, /, *, app: str, **options: Any) -> None:
 
     APP is what you pass to `celery -A`. This command imports it and its task modules, which runs
     their code, so use it in the application's environment. It does not connect to the broker.
+    The entries in django-celery-beat's database are read too.
 
     An entry with a refused setting gets no file. Exits with 0 even then, or with 4 under --strict.
 
@@ -35,15 +36,16 @@ def celery(settings: Settings, /, *, app: str, **options: Any) -> None:
     _output.note(f"note: loading {app}, which runs its code")
     try:
         loaded = load_app(app)
+        found = import_schedule(loaded, app, now=datetime.now(UTC))
     except CeleryError as error:
         raise BadInput(str(error)) from error
-    found = import_schedule(loaded, app, now=datetime.now(UTC))
     queue = f" --queue {options['queue']}" if options["queue"] else ""
     notes = [
         f"start a worker that sends the tasks: tocsin worker celery {shlex.quote(app)}{queue}",
         "a run succeeds when its task is sent; your Celery workers still run the task",
     ]
-    if loaded.conf.result_backend and loaded.conf.result_expires:
+    has_cleanup = any(each.name == "celery.backend_cleanup" for each in found)
+    if loaded.conf.result_backend and loaded.conf.result_expires and not has_cleanup:
         notes.append(
             "beat also deletes expired results from database and file backends; if you stop it, "
             "add an entry for the task celery.backend_cleanup and import again"
