@@ -17,6 +17,7 @@ from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.hosts import Hosts
+from tocsin_node.leader.incidents import Incidents
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
@@ -87,6 +88,7 @@ class RaftGroup:
         )
         self.dispatcher.upcoming = ticker.backlog
         self.hosts = Hosts(self.replica, self.dispatcher.sessions)
+        self.incidents = Incidents(self.replica, self.dispatcher.sessions)
         job_loops = (
             self.dispatcher,
             Deadlines(self.replica),
@@ -107,6 +109,7 @@ class RaftGroup:
                 *job_loops,
                 Resumer(self.replica, job_loops),
                 AlarmEvents(self.replica),
+                self.incidents,
                 BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 Backfills(self.replica),
                 Upgrade(self.replica),

@@ -13,6 +13,7 @@ _STORED_BY_DEFAULT = {
     EventKind.RECOVERED,
 }
 _IMPLIED = (EventKind.OVERDUE, EventKind.AUTO_PAUSED)
+DEFAULT_EVENTS = (*sorted(_STORED_BY_DEFAULT), *_IMPLIED)
 
 
 def event_names(notify: Notify) -> list[str]:

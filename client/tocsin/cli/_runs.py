@@ -55,7 +55,7 @@ def _event_fields(run: Run) -> list[tuple[str, str]]:
         (
             "event",
             f"{each.kind.lower()} of {each.run or each.job or each.error_kind}, "
-            f"log index {each.log_index}",
+            f"log index {each.log_index}" + (f": {each.incident.message}" if each.incident else ""),
         )
         for each in event.events or [event]
     ]

@@ -15,7 +15,12 @@ from tocsin._specs.subscription_defaults import (
     INITIAL_BACKOFF,
     MAX_BACKOFF,
 )
-from tocsin._specs.subscription_words import event_names, option_words, watches_only_alarms
+from tocsin._specs.subscription_words import (
+    DEFAULT_EVENTS,
+    event_names,
+    option_words,
+    watches_only_alarms,
+)
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._json import as_json
@@ -41,13 +46,13 @@ if TYPE_CHECKING:
 
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
-_DEFAULT_EVENTS = "all but attempt_failed and alarms"
+_DEFAULT_EVENTS = "all but attempt_failed, blocked, unblocked and alarms"
 
 
 @click.group()
 @global_options
 def notification() -> None:
-    """Notify people, a webhook or a command when jobs fail, raise alerts or recover.
+    """Notify people, a webhook or a command when jobs fail, are blocked or recover.
 
     A subscription watches some or all jobs in its namespace. Each event creates a run, which
     `tocsin worker notify` signs and delivers at least once. A subscription is itself a job: `tocsin
@@ -56,6 +61,7 @@ def notification() -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
+      tocsin notification create chat --on default --on blocked --on unblocked --destination team
       tocsin notification create pager --on dead_letter --job report -- /usr/local/bin/page
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin notification test ops
@@ -69,8 +75,8 @@ def notification() -> None:
     "--on",
     "events",
     multiple=True,
-    type=click.Choice(_EVENTS, case_sensitive=False),
-    help=f"Event to send.  [repeatable; default: {_DEFAULT_EVENTS}]",
+    type=click.Choice([*_EVENTS, "default"], case_sensitive=False),
+    help=f"Event to send. Without it, or with default: {_DEFAULT_EVENTS}.  [repeatable]",
 )
 @click.option(
     "--job",
@@ -207,7 +213,10 @@ def _sender_needs(job: Job) -> str:
 
 
 def _definition(name: str, options: Mapping[str, Any]) -> Job:
-    events = tuple(EventKind(event.upper()) for event in options["events"])
+    named = options["events"]
+    events = tuple(EventKind(event.upper()) for event in named if event != "default")
+    if "default" in named:
+        events = tuple(dict.fromkeys((*DEFAULT_EVENTS, *events)))
     return Job(
         name=name,
         handler=HANDLER,

@@ -23,6 +23,8 @@ _TITLES = {
     EventKind.ALERT_CLEARED: ("succeeded, and its alert is cleared", "success"),
     EventKind.OVERDUE: ("is overdue", "failure"),
     EventKind.AUTO_PAUSED: ("was paused after repeated failures", "failure"),
+    EventKind.BLOCKED: ("blocked", "failure"),
+    EventKind.UNBLOCKED: ("no longer blocked", "success"),
     EventKind.ALARM_RAISED: ("raised", "failure"),
     EventKind.ALARM_CLEARED: ("cleared", "success"),
 }
@@ -56,8 +58,8 @@ def link_of(event: Event, dashboard_url: str = "") -> str:
         return ""
     if event.kind is EventKind.SUMMARY:
         return f"{base}/"
-    if event.run:
-        return f"{base}/runs/{event.run}"
+    if run := event.run or (event.incident and event.incident.blocked_by):
+        return f"{base}/runs/{run}"
     return f"{base}/jobs/{event.job}" if event.job else f"{base}/cluster"
 
 
@@ -69,6 +71,8 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     lines = [f"Time: {_time(events[0].time)}"]
     if event.events:
         lines[0] += f" to {_time(events[-1].time)}"
+    if event.incident:
+        lines.append(f"Blocked since: {_time(event.incident.since_time)}")
     if event.nominal_time:
         lines.append(f"Scheduled for: {_time(event.nominal_time)}")
     if event.attempt:
@@ -77,7 +81,7 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Dashboard: {link}")
     command = f"run get {event.run}" if event.run else f"job get {event.job}"
     lines.append(f"Details: tocsin {command if event.job else 'cluster status'}")
-    if event.error_kind and event.job:
+    if event.error_kind and event.job and not event.incident:
         lines.append(f"Error: {_inert(_display.escape(event.error_kind))}")
     used = len(title) + sum(len(line) + 1 for line in lines) + 20  # for fences and separators
     room = max(style.chars_max - used, OUTPUT_CHARS_MIN)
@@ -92,6 +96,9 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
 
 def _title(event: Event) -> str:
     subject = f"Job {event.job}" if event.job else f"Cluster alarm ({event.error_kind})"
+    if event.incident:
+        count = event.incident.job_count
+        subject = f"{subject} is" if count == 1 else f"{count:,} jobs are"
     title = f"{subject} {_TITLES.get(event.kind, _OTHER)[0]}"
     if event.failure_streak > 1 and event.kind is EventKind.DEAD_LETTER:
         return f"{title} ({event.failure_streak} runs in a row)"
@@ -107,10 +114,11 @@ def _summary_title(summary: Event) -> str:
 
 
 def _summary(summary: Event, room: int) -> str:
-    """One line for each job or alarm, with its newest event. Problems come first."""
+    """One line for each job, incident or alarm, with its newest event. Problems come first."""
     groups: dict[str, list[Event]] = {}
     for event in summary.events:
-        groups.setdefault(event.job or event.error_kind, []).append(event)
+        key = event.incident.id if event.incident else event.job or event.error_kind
+        groups.setdefault(key, []).append(event)
 
     def rank(group: list[Event]) -> tuple[int, bool]:
         return _SEVERITIES.index(_TITLES.get(group[-1].kind, _OTHER)[1]), bool(group[-1].job)
@@ -124,9 +132,8 @@ def _summary(summary: Event, room: int) -> str:
         if newest.kind is EventKind.AUTO_PAUSED:  # its own message only repeats the title
             failures = (each for each in reversed(group) if each.kind is EventKind.DEAD_LETTER)
             cause = next(failures, newest)
-        if error := _display.last_line(
-            cause.error_message or cause.error_kind, SUMMARY_ERROR_CHARS
-        ):
+        text = cause.incident.message if cause.incident else cause.error_message
+        if error := _display.last_line(text or cause.error_kind, SUMMARY_ERROR_CHARS):
             line += f": {_inert(error)}"
         room -= len(line) + 1
         if room < 0:

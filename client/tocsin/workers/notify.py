@@ -211,6 +211,19 @@ def body_of(context: Context) -> bytes:
                 else None
             ),
         }
+    if event is not None and (incident := event.incident) is not None:
+        value["incident"] = {
+            "id": incident.id,
+            "kind": incident.kind,
+            "subject": incident.subject or None,
+            "message": incident.message,
+            "fix": incident.fix,
+            "jobs": list(incident.jobs),
+            "job_count": incident.job_count,
+            "run_count": incident.run_count,
+            "since": _shown(incident.since_time),
+            "blocked_by": incident.blocked_by or None,
+        }
     return json.dumps(value, ensure_ascii=False).encode()
 
 

@@ -375,6 +375,7 @@ class EmbeddedCluster:
             state.alerts.next_ms(),
             state.timers.next_ms(),
             server.group.hosts.next_ms,
+            server.group.incidents.next_ms,
             server.group.dispatcher.permit_time_ms,
         ]
         for name in state.waiting:

@@ -59,7 +59,7 @@ def _overlaps(state: State, command: ReportIncident) -> bool:
 
 
 def _subscription(state: State, command: ReportIncident) -> Job | None:
-    job = state.job(command.subscription)
+    job = state.relay.copies.get(command.subscription) or state.job(command.subscription)
     return job if job is not None and job.uid == command.uid and job.template.notify else None
 
 

@@ -1,0 +1,236 @@
+"""Tells subscriptions when a cause begins to block their jobs, and when it no longer does.
+
+Each pass compares what is wrong with the open incidents, which are replicated, and reports the
+difference. Whatever could not be reported, for example while a subscription was paused, is
+therefore reported later if it is still true. Only the timers are local. A new leader starts them
+again, which also gives the workers time to connect to it.
+
+A worker can serve several queues and handlers, so all that lack a worker at about the same time
+form one incident.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Hashable, Iterator
+
+from tocsin_node.core.command import ReportIncident
+from tocsin_node.core.incidents import IncidentStep, OpenIncident
+from tocsin_node.core.model import INCIDENT_EVENTS, Job, ScopeKind, namespace_of
+from tocsin_node.core.rules import incidents
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.sessions import Sessions
+from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.leader.stalls import kinds, wording
+from tocsin_node.leader.stalls.findings import Audience, Finding, FindingScan, JobsByRoute
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+LOOK_MS = 5_000
+LASTS_MS = 60_000  # before a condition is reported, so that restarting a worker causes no event
+GONE_MS = 10_000  # before its end is reported
+REST_FACTOR = 5  # after a long scan, the loop rests this many times as long
+REST_MS_MAX = 60_000
+OPEN_MAX = 50  # incidents of one kind per subscription; further ones wait until one ends
+KEYS_MAX = 200  # per incident
+PARTS_MAX = 2_000  # pairs of a key and a namespace per incident
+REPORTS_AT_ONCE = 20
+
+_Parts = tuple[tuple[str, tuple[str, ...]], ...]
+
+
+class _Timers:
+    """Measures how long things have been true. One that a pass does not mention starts again."""
+
+    def __init__(self) -> None:
+        self._since: dict[Hashable, int] = {}
+        self._before: dict[Hashable, int] = {}
+        self._now_ms = 0
+        self.next_ms: int | None = None  # when the next one will have lasted long enough
+
+    def begin_pass(self, now_ms: int) -> None:
+        self._before, self._since, self._now_ms, self.next_ms = self._since, {}, now_ms, None
+
+    def since_ms(self, key: Hashable) -> int:
+        return self._since.setdefault(key, self._before.get(key, self._now_ms))
+
+    def has_lasted(self, key: Hashable, length_ms: int) -> bool:
+        end_ms = self.since_ms(key) + length_ms
+        if end_ms > self._now_ms:
+            self.next_ms = min(end_ms, self.next_ms or end_ms)
+        return end_ms <= self._now_ms
+
+
+class Incidents(LeaderLoop):
+    """Reports incidents. It examines no job while no subscription asks for them."""
+
+    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+        super().__init__("incidents")
+        self._replica, self._sessions = replica, sessions
+        self._timers = _Timers()
+        self._by_route = JobsByRoute()
+        self._ids = itertools.count(1)
+        self._is_wanted = False
+        self._is_asleep = False
+        self._scanned_ms, self._scanned = 0, (0, 0)
+        replica.subscribe(self._on_changes)
+
+    @property
+    def next_ms(self) -> int | None:
+        """When a pass may next have something to do, for a clock that can skip time."""
+        if self._is_wanted and self._scanned != self._inputs():
+            return max(self._scanned_ms + LOOK_MS, self._replica.clock.now_ms() + 1)
+        return self._timers.next_ms
+
+    def _inputs(self) -> tuple[int, int]:
+        return self._replica.state.index, len(self._sessions)
+
+    def _on_stop(self) -> None:
+        self._timers, self._by_route, self._is_wanted = _Timers(), JobsByRoute(), False
+
+    def _on_changes(self, changes: Changes) -> None:
+        state = changes.state
+        if state.has_edits or changes.is_resync:
+            self._by_route.is_stale = True
+        if self._is_asleep:
+            if state.subscriptions or state.incidents.by_namespace:
+                self._wake.set()
+        elif state.has_edits and state.subscriptions and not self._is_wanted:
+            edited = filter(None, state.changed_jobs.values())
+            if any(job.template.notify for job in edited):
+                self._wake.set()
+
+    async def _pass(self) -> None:
+        state, clock = self._replica.state, self._replica.clock
+        began_ms, time_slice = clock.elapsed_ms(), TimeSlice(clock)
+        self._scanned_ms, self._scanned = clock.now_ms(), self._inputs()
+        reports = []
+        for report in self._reports(state, self._scanned_ms):
+            if report is not None and incidents.would_apply(state, report):
+                reports.append(report)
+            await time_slice.pause_if_expired()
+        rest_ms = min(REST_FACTOR * (clock.elapsed_ms() - began_ms), REST_MS_MAX)
+        async for part in time_slice.parts(reports, REPORTS_AT_ONCE):
+            await self._replica.execute_many(part, reserved=True)
+        self._is_asleep = not (state.subscriptions or state.incidents.by_namespace)
+        await self._wake.wait(None if self._is_asleep else max(LOOK_MS, rest_ms))
+
+    def _reports(self, state: State, now_ms: int) -> Iterator[ReportIncident | None]:
+        """Yields None after each step; the state may change meanwhile."""
+        audiences: dict[str, Audience] = {}
+        by_watched: dict[str, list[Audience]] = {}
+        for watched, names in list(state.subscriptions.items()):
+            for name in list(names):
+                if (audience := audiences.get(name) or _audience(state, name)) is not None:
+                    audiences[name] = audience
+                    by_watched.setdefault(watched, []).append(audience)
+            yield None
+        self._is_wanted = bool(audiences)
+        opened: dict[str, dict[str, list[OpenIncident]]] = {name: {} for name in audiences}
+        for namespace in list(state.incidents.by_namespace):
+            is_here = state.sharding.owns(namespace) or state.moves.halts(namespace)
+            for part in state.incidents.within(namespace) if is_here else ():
+                audience = audiences.get(part.subscription)
+                if audience is not None and audience.subscription.uid == part.uid:
+                    audience.told.update(part.keys)
+                    opened[part.subscription].setdefault(part.incident.id, []).append(part)
+                elif not state.moves.halts(namespace):
+                    yield _report(IncidentStep.FORGET, part, ((namespace, ()),))
+                yield None
+        if audiences:
+            yield from FindingScan(state, now_ms, self._sessions, by_watched).steps(self._by_route)
+        self._timers.begin_pass(now_ms)
+        for name, audience in audiences.items():
+            yield from audience.choose_handler_keys()
+            for parts in opened[name].values():
+                yield self._follow(state, audience, parts, now_ms)
+            counts = Counter(parts[0].incident.kind for parts in opened[name].values())
+            yield from self._begin(state, audience, counts)
+
+    def _follow(
+        self, state: State, audience: Audience, parts: list[OpenIncident], now_ms: int
+    ) -> ReportIncident | None:
+        """Ends an open incident, or updates which conditions and namespaces it stands for."""
+        first = parts[0]
+        timer = first.subscription, first.incident.id
+        if any(state.moves.halts(part.namespace) for part in parts):
+            return None
+        keys = dict.fromkeys(key for part in parts for key in part.keys)
+        found = {key: audience.findings[key] for key in keys if key in audience.findings}
+        if not any(finding.is_blocking for finding in found.values()):
+            if not self._timers.has_lasted(timer, GONE_MS):
+                return None
+            incident = wording.at_its_end(state, first.incident)
+            emptied = tuple((part.namespace, ()) for part in parts)
+            return ReportIncident(
+                IncidentStep.END, first.subscription, first.uid, incident, emptied
+            )
+        before, after = {part.namespace: part.keys for part in parts}, dict(_parts(found))
+        for namespace, own in before.items():
+            now = after.get(namespace, ())
+            gone = (key for key in own if key not in now)
+            recent = [
+                k for k in gone if not self._timers.has_lasted((timer, namespace, k), GONE_MS)
+            ]
+            after[namespace] = tuple(sorted((*now, *recent)))
+        return None if after == before else _report(IncidentStep.UPDATE, first, (*after.items(),))
+
+    def _begin(
+        self, state: State, audience: Audience, counts: Counter[str]
+    ) -> Iterator[ReportIncident | None]:
+        """Begins an incident for each condition that has lasted. `counts` has the open ones."""
+        subscription, timers = audience.subscription, self._timers
+        name, groups = subscription.name, list[dict[str, Finding]]()
+        workers: dict[str, Finding] = {}
+        joining: dict[str, Finding] = {}
+        for key, finding in audience.findings.items():
+            if key not in audience.told and finding.jobs:
+                is_due = finding.is_reportable and timers.has_lasted((name, key), LASTS_MS)
+                if finding.stall.kind is not kinds.NO_WORKER:
+                    groups += [{key: finding}] if is_due else []
+                elif is_due:
+                    workers[key] = finding
+                elif timers.has_lasted((name, key, "joins"), LASTS_MS // 2):
+                    joining[key] = finding
+            yield None
+        if workers:
+            groups.append(dict(itertools.islice((workers | joining).items(), KEYS_MAX)))
+        for group in () if _is_stopped(state, subscription) else groups:
+            key, main = next(iter(group.items()))
+            counts[main.stall.kind.name] += 1
+            if counts[main.stall.kind.name] <= OPEN_MAX:
+                id_ = f"{state.sharding.shard_id}-{state.index}-{next(self._ids)}"
+                incident = wording.incident_of(id_, group, timers.since_ms((name, key)))
+                yield ReportIncident(
+                    IncidentStep.BEGIN, name, subscription.uid, incident, _parts(group)
+                )
+
+
+def _audience(state: State, name: str) -> Audience | None:
+    job = state.subscription(name)
+    notify = None if job is None else job.template.notify
+    if job is None or notify is None or INCIDENT_EVENTS.isdisjoint(notify.events):
+        return None
+    return Audience(job, notify)
+
+
+def _is_stopped(state: State, subscription: Job) -> bool:
+    """Whether a pause keeps deliveries from starting, so that they would arrive out of date."""
+    scopes = (
+        (ScopeKind.NAMESPACE, namespace_of(subscription.name)),
+        (ScopeKind.QUEUE, subscription.template.queue),
+    )
+    return any(gate is not None and gate.paused for gate in map(state.gates.get, scopes))
+
+
+def _parts(findings: dict[str, Finding]) -> _Parts:
+    keys: dict[str, list[str]] = {}
+    for key in sorted(findings):
+        for namespace in sorted(findings[key].namespaces)[: PARTS_MAX // len(findings)]:
+            keys.setdefault(namespace, []).append(key)
+    return tuple((namespace, tuple(own)) for namespace, own in keys.items())
+
+
+def _report(step: IncidentStep, part: OpenIncident, parts: _Parts) -> ReportIncident:
+    return ReportIncident(step, part.subscription, part.uid, part.incident, parts)

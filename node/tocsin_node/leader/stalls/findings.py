@@ -1,0 +1,279 @@
+"""Groups the stalls of the jobs that each subscription watches into conditions.
+
+A condition has a key that stays the same while its description changes. The keys are stored in open
+incidents, so a release must keep their meaning:
+
+    job NAME            that job is held, has failed or was deleted, and blocks itself or others
+    KIND SUBJECT        any other kind of stall, except for a missing worker
+    queue QUEUE         no worker takes runs from the queue
+    handler QUEUE NAME  the queue has workers, but none takes the runs of the handler
+    handlers QUEUE      the same for any handler; it is reported instead if there are many
+    host NAME           no worker on that host takes the runs of `each_host` jobs
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKind, namespace_of
+from tocsin_node.core.rules import notifications
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.features import HOST_PREFIX
+from tocsin_node.leader.dispatch.ready import Key as Route
+from tocsin_node.leader.dispatch.sessions import Sessions
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.stalls.kinds import Stall
+from tocsin_node.leader.stalls.suspects import Seen, suspects
+
+JOBS_NAMED = 10
+HANDLERS_MAX = 50  # beyond this many missing handlers, a queue has one condition for all of them
+CONDITIONS_MAX = 1_000  # per subscription and kind of key, besides those already reported
+NAMES_PER_STEP = 200
+
+# Of several stalls with one key, the kind that comes first here describes the condition.
+_ROOTS = kinds.AUTO_PAUSED, kinds.HELD, kinds.NEEDS_UNMET
+_HIDE_WORKERS = kinds.QUEUE_PAUSED, kinds.NOT_GRANTED
+
+
+@dataclass(slots=True)
+class Finding:
+    """One condition, as far as it concerns one subscription."""
+
+    stall: Stall
+    namespaces: dict[str, None] = field(default_factory=dict)
+    is_blocking: bool = False  # False: a handler is missing, but no run waits for it yet
+    # The other fields leave out the jobs that must not be reported, such as silenced ones.
+    is_reportable: bool = False
+    has_variants: bool = False  # its stalls have different messages
+    jobs: list[str] = field(default_factory=list)
+    job_count: int = 0
+    run_count: int = 0
+    last_job: str = ""
+
+    def add(self, job: str, stall: Stall, *, is_blocking: bool) -> None:
+        self.has_variants |= bool(self.jobs) and stall.message != self.stall.message
+        # The repairs of one cause differ only in their end, so the greatest covers the others.
+        is_wider = stall.message == self.stall.message and stall.fix > self.stall.fix
+        if not self.jobs or is_wider or _order(stall) < _order(self.stall):
+            self.stall = stall
+        self.is_reportable |= is_blocking
+        self.run_count += stall.run_count
+        if job != self.last_job:
+            self.last_job, self.job_count = job, self.job_count + 1
+            if len(self.jobs) < JOBS_NAMED:
+                self.jobs.append(job)
+
+    def mute(self) -> None:
+        self.is_reportable, self.jobs = False, []
+
+
+def _order(stall: Stall) -> tuple[int, str]:
+    return _ROOTS.index(stall.kind) if stall.kind in _ROOTS else len(_ROOTS), stall.message
+
+
+@dataclass(slots=True)
+class Audience:
+    """A subscription to `blocked` or `unblocked`, and what a scan finds for it."""
+
+    subscription: Job
+    notify: Notify
+    told: set[str] = field(default_factory=set)  # the keys of its open incidents
+    findings: dict[str, Finding] = field(default_factory=dict)
+    _counts: Counter[str] = field(default_factory=Counter)
+
+    def add(self, key: str, job: str, stall: Stall, *, is_blocking: bool, is_muted: bool) -> None:
+        if (finding := self.findings.get(key)) is None:
+            is_handler = key.startswith("handler ")
+            group = f"handler {stall.subject}" if is_handler else key.partition(" ")[0]
+            most = HANDLERS_MAX + 1 if is_handler else CONDITIONS_MAX
+            if self._counts[group] >= most and key not in self.told:
+                return
+            self._counts[group] += 1
+            finding = self.findings[key] = Finding(stall)
+        finding.namespaces[namespace_of(job)] = None
+        finding.is_blocking |= is_blocking
+        if not is_muted:
+            finding.add(job, stall, is_blocking=is_blocking)
+
+    def choose_handler_keys(self) -> Iterator[None]:
+        """Lets either a queue's `handlers` key or its `handler` keys be reported."""
+        for key, finding in self.findings.items():
+            if key.startswith("handler"):
+                queue = finding.stall.subject
+                whole = f"handlers {queue}"
+                is_whole = whole in self.told or self._counts[f"handler {queue}"] > HANDLERS_MAX
+                if is_whole != (key == whole):
+                    finding.mute()
+            yield
+
+
+class JobsByRoute:
+    """The active jobs by namespace, queue and handler. It is rebuilt on demand after an edit."""
+
+    def __init__(self) -> None:
+        self.names: dict[tuple[str, str, str], list[str]] = {}
+        self.is_stale = True
+
+    def refresh(self, state: State) -> Iterator[None]:
+        if not self.is_stale:
+            return
+        self.is_stale, self.names = False, {}
+        for batch in _batches(state):
+            for job in filter(None, map(state.job, batch)):
+                if not (job.paused or job.finished or (spec := job.template).notify):
+                    route = namespace_of(job.name), spec.queue, spec.handler
+                    self.names.setdefault(route, []).append(job.name)
+            yield
+
+
+def _batches(state: State) -> Iterator[list[str]]:
+    names = list(state.jobs)
+    for start in range(0, len(names), NAMES_PER_STEP):
+        yield names[start : start + NAMES_PER_STEP]
+
+
+class FindingScan:
+    """Fills in the findings of audiences. While nothing is wrong, it examines only the suspects.
+
+    Args:
+        audiences: By their keys in `State.subscriptions`.
+    """
+
+    def __init__(
+        self, state: State, now_ms: int, sessions: Sessions, audiences: dict[str, list[Audience]]
+    ) -> None:
+        self._state, self._now_ms, self._sessions = state, now_ms, sessions
+        self._audiences = audiences
+        self._watched = set(map(namespace_of, audiences))
+        self._serving = functools.cache(sessions.serving)
+        self._diagnoses: dict[str, Diagnosis] = {}
+        self._attended: set[str] = set()  # queues with a worker that responds
+        self._served: set[str] = set()  # those where such a worker is not draining
+        self._lacks_worker = False
+
+    def steps(self, by_route: JobsByRoute) -> Iterator[None]:
+        """Yields after each step; the state may change meanwhile."""
+        for session in list(self._sessions):
+            if not session.quiet:
+                self._attended.update(session.queues)
+                self._served.update(() if session.draining else session.queues)
+            yield
+        done = Seen()
+        for name in self._candidates(by_route):
+            if name is not None and self._covers(namespace_of(name)) and done.add(name):
+                self._examine(name)
+            yield
+        yield from done.free()
+
+    def _candidates(self, by_route: JobsByRoute) -> Iterator[str | None]:
+        """The suspects, and then the jobs whose next run would be blocked."""
+        state = self._state
+        yield from suspects(state, _batches(state))
+        is_troubled = self._lacks_worker
+        paused: set[tuple[ScopeKind, str]] = set()
+        for gate in list(state.gates.values()):
+            paused.update([(gate.kind, gate.name)] if gate.paused else ())
+            yield None
+        for queue, users in list(state.links.queue_jobs.items()):
+            is_troubled = is_troubled or (
+                queue not in self._attended and any(map(self._covers, users))
+            )
+            yield None
+        if not (is_troubled or paused):
+            return
+        yield from by_route.refresh(state)
+        for (namespace, queue, handler), names in by_route.names.items():
+            scopes = (ScopeKind.NAMESPACE, namespace), (ScopeKind.QUEUE, queue)
+            if self._covers(namespace) and (
+                not paused.isdisjoint(scopes) or self._diagnosis("").unserved((queue, handler, ()))
+            ):
+                yield from names
+            yield None
+
+    def _covers(self, namespace: str) -> bool:
+        state = self._state
+        is_watched = namespace in self._watched or ALL_WATCHERS in self._watched
+        return is_watched and state.sharding.owns(namespace) and not state.moves.halts(namespace)
+
+    def _diagnosis(self, namespace: str) -> Diagnosis:
+        """The diagnosis for a viewer of one namespace, or of all if it is empty."""
+        if namespace not in self._diagnoses:
+            self._diagnoses[namespace] = Diagnosis(
+                self._state,
+                self._now_ms,
+                self._serving,
+                lambda job: namespace in ("", namespace_of(job)),
+            )
+        return self._diagnoses[namespace]
+
+    def _examine(self, name: str) -> None:
+        job = self._state.job(name)
+        if job is None or job.template.notify is not None:
+            return
+        namespace, find = namespace_of(name), self._audiences.get
+        self._add(job, namespace, [*find(name, ()), *find(namespace, ())])
+        self._add(job, "", find(ALL_WATCHERS, []))
+
+    def _add(self, job: Job, viewer: str, audiences: list[Audience]) -> None:
+        if not audiences:
+            return
+        for key, stall, is_blocking, is_hidden in self._conditions(job, self._diagnosis(viewer)):
+            is_quiet = is_hidden
+            for audience in audiences:
+                has_own_event = stall.kind is kinds.AUTO_PAUSED and notifications.receives(
+                    audience.notify, EventKind.AUTO_PAUSED
+                )
+                is_muted = is_quiet or has_own_event
+                audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
+
+    def _conditions(self, job: Job, diagnosis: Diagnosis) -> Iterator[_Condition]:
+        is_idle = not (job.paused or job.finished)
+        for stall in diagnosis.of(job):
+            if stall.kind is kinds.NO_WORKER:
+                is_idle = False
+                yield from self._of_workers(stall, is_blocking=True, is_hidden=False)
+                continue
+            group = "job" if stall.kind.about_job else stall.kind.name
+            yield _Condition(f"{group} {stall.subject}", stall, True, False)
+            if stall.kind in _HIDE_WORKERS and stall.route is not None:
+                # Pausing a queue does not bring its worker back, so it must not end that incident.
+                is_idle = False
+                if (missing := _missing_worker(diagnosis, stall.route)) is not None:
+                    yield from self._of_workers(missing, is_blocking=True, is_hidden=True)
+        route = job.template.queue, job.template.handler, ()
+        if is_idle and (missing := _missing_worker(diagnosis, route)) is not None:
+            yield from self._of_workers(missing, is_blocking=False, is_hidden=False)
+
+    def _of_workers(
+        self, stall: Stall, *, is_blocking: bool, is_hidden: bool
+    ) -> Iterator[_Condition]:
+        assert stall.route is not None, "a stall for a missing worker has no route"
+        queue, handler, features = stall.route
+        self._lacks_worker = True
+        if queue not in self._served:
+            is_deserted = queue not in self._attended
+            yield _Condition(f"queue {queue}", stall, is_blocking or is_deserted, is_hidden)
+            is_hidden = True
+        if features and features[-1].startswith(HOST_PREFIX):
+            keys = [f"host {features[-1].removeprefix(HOST_PREFIX)}"]
+        else:
+            keys = [f"handler {queue} {handler}", f"handlers {queue}"]
+        for key in keys:
+            yield _Condition(key, stall, is_blocking, is_hidden)
+
+
+class _Condition(NamedTuple):
+    key: str
+    stall: Stall
+    is_blocking: bool
+    is_hidden: bool  # another condition stands for it
+
+
+def _missing_worker(diagnosis: Diagnosis, route: Route) -> Stall | None:
+    message = diagnosis.unserved(route)
+    return Stall(kinds.NO_WORKER, route[0], message, route=route) if message else None

@@ -1,0 +1,61 @@
+"""Describes findings as an incident."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Incident, RunState
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.findings import JOBS_NAMED, Finding
+
+CAUSES_NAMED = 5
+MESSAGE_CHARS_MAX = 500
+
+
+def incident_of(id_: str, findings: dict[str, Finding], since_ms: int) -> Incident:
+    """One condition, or several missing workers. The first finding is the main one."""
+    every = list(findings.values())
+    stall = every[0].stall
+    jobs = list(dict.fromkeys(job for finding in every for job in finding.jobs))
+    is_complete = all(finding.job_count == len(finding.jobs) for finding in every)
+    count = len(jobs) if is_complete else sum(finding.job_count for finding in every)
+    messages = [_message(key, finding) for key, finding in findings.items()]
+    if len(messages) > CAUSES_NAMED:
+        messages[CAUSES_NAMED:] = [f"and {len(messages) - CAUSES_NAMED} more"]
+    if len(every) > 1:
+        fix = "start the missing workers, or correct the jobs"
+    elif stall.kind in (kinds.HELD, kinds.AUTO_PAUSED):
+        fix = stall.fix_for(stall.subject)
+    else:
+        fix = stall.fix_for(jobs[0] if count == 1 else "JOB")
+    return Incident(
+        id_,
+        stall.kind.name,
+        stall.subject,
+        "; ".join(messages)[:MESSAGE_CHARS_MAX],
+        fix,
+        tuple(sorted(jobs[:JOBS_NAMED])),
+        count,
+        sum(finding.run_count for finding in every),
+        since_ms,
+        stall.blocked_by,
+    )
+
+
+def _message(key: str, finding: Finding) -> str:
+    queue = finding.stall.subject
+    if finding.has_variants and key.startswith("queue "):
+        return f"no worker serves queue {queue!r}"
+    if finding.has_variants and key.startswith("handlers "):
+        return f"no worker offers many of the handlers on queue {queue!r}"
+    return finding.stall.message
+
+
+def at_its_end(state: State, incident: Incident) -> Incident:
+    """Points out if the runs stopped waiting although the time that they needed still failed."""
+    root = state.runs.get(incident.blocked_by)
+    if incident.kind != kinds.NEEDS_UNMET.name or root is None or root.state is not RunState.FAILED:
+        return incident
+    note = "that run has not been retried, but no run waits for it any longer"
+    return replace(incident, message=f"{incident.message}; {note}")
