@@ -26,7 +26,7 @@ EXIT_CODES = {
     5: "No leader, no response in time, or the cluster is overloaded.",
     6: "Permission denied.",
     8: "The cluster is degraded.",
-    9: "`tocsin job diff` found changes.",
+    9: "`tocsin job diff` found changes, or `tocsin import check` could not confirm a job.",
     10: "The awaited run failed, or a repair left times that have not succeeded.",
     11: "The awaited run was cancelled.",
     12: "The wait timed out.",
