@@ -1,5 +1,7 @@
 """An owner creates a token in the browser, uses its credential file, and revokes it."""
 
+import re
+
 import pytest
 from playwright.async_api import expect
 
@@ -27,7 +29,9 @@ async def test_an_owner_manages_tokens(page, inspect, click, console_errors, tmp
         await page.get_by_label("Name", exact=True).fill("deploy")
         await page.get_by_label("Role").select_option("worker:blue")
         await click("Create")
-        await expect(page.get_by_role("alert")).to_contain_text("namespace red alone")
+        await expect(page.get_by_label("Role")).to_have_accessible_description(
+            re.compile("namespace red alone")
+        )
         await inspect("new-token")
         await page.get_by_label("Role").select_option("editor:red")
         await click("Create")

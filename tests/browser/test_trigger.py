@@ -32,8 +32,8 @@ async def test_trigger_with_parameters_and_variables(site, page, inspect):
     await page.get_by_role("link", name="Trigger with").click()
     await expect(page.get_by_label("note")).to_have_value(f"\n{TEXT}")
     await page.get_by_label("customer").fill(TEXT)
-    await page.locator("[name=dry_run]").select_option(label="false")
-    await page.locator("[name=A]").fill("2")
+    await page.locator("[name='params.dry_run']").select_option(label="false")
+    await page.locator("[name='env.A']").fill("2")
     await inspect("trigger")
     await page.get_by_role("button", name="Trigger").click()
     await expect(page.locator("#input")).to_contain_text("</textarea><b>bold</b>")
@@ -60,7 +60,9 @@ async def test_trigger_with_one_argument_keeps_the_others(site, page):
     await page.get_by_label("segment").fill("test")
     await page.get_by_label("dry_run").fill("no")
     await page.get_by_role("button", name="Trigger").click()
-    await expect(page.get_by_role("alert")).to_contain_text("dry_run: enter a JSON value")
+    await expect(page.get_by_label("dry_run")).to_have_accessible_description(
+        'Enter a JSON value, such as true, 3 or "text".'
+    )
     await page.get_by_label("dry_run").fill("true")
     await page.get_by_role("button", name="Trigger").click()
     await expect(page.locator("#input")).to_contain_text("test")

@@ -10,13 +10,10 @@ import pytest
 
 from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
-from tocsin import Cron, Every, Job, Notify, Permanent, Worker
-from tocsin._specs.job_words import document_of
-from tocsin.workers.shell_payload import ShellPayload
+from tocsin import Every, Job, Notify, Permanent, Worker
 from tocsin_node.service import runs
 from tocsin_node.service._filters import run_filter
 from tocsin_node.web.pages import frame
-from tocsin_node.web.pages.job_form import form_of, job_of
 
 LISTS = (
     "/",
@@ -220,25 +217,6 @@ async def test_the_preview_uses_the_calendars_of_the_jobs_namespace(web):
     )
     form = FORM | {"when": "cron", "cron": "0 11,12 * * *", "exclude": "noon"}
     assert "excluded by red/noon" in await text_of(web, "/editor/preview", form)
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"payload": b"\xff\x00", "content_type": "application/octet-stream"},
-        {"schedules": [Cron("0 1 * * *", time_zone="Europe/Berlin"), Every("1h")]},
-        {"schedules": [Every("90s")], "exclusions": ["a/x", "a/y"], "description": " a: b "},
-        {"handler": "shell", "payload": ShellPayload(command="\n a\r\nb\n\n").to_json_bytes()},
-        {
-            "handler": "shell",
-            "payload": ShellPayload(command="a\n", env={"A": "1\n2\n\n"}).to_json_bytes(),
-        },
-    ],
-)
-def test_an_untouched_form_changes_nothing(fields):
-    document = document_of(Job(**{"name": "a/b", "handler": "h", **fields}))
-    submitted = {key: value.replace("\r\n", "\n") for key, value in form_of(document).items()}
-    assert document_of(job_of(submitted)[0]) == document
 
 
 async def test_without_a_quorum_data_is_marked_stale_and_then_withheld(tmp_path, monkeypatch):

@@ -50,6 +50,8 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         ValueError: no document can express the job; the message says why.
     """
     usual = _attributes(defaults) if defaults is not None else {}
+    if job.needs:
+        usual.pop("overlap", None)  # With needs, the default is another.
     written = {
         key: value
         for key, value in _attributes(job).items()

@@ -1,99 +1,166 @@
-"""The job editor, with its schedule preview and the review before saving."""
+"""The editor of jobs and subscriptions, with its schedule preview and the review before saving."""
 
 from __future__ import annotations
 
 import asyncio
 import difflib
-from typing import Any
+import re
+from dataclasses import replace
+from functools import partial
+from typing import Any, NamedTuple
 
 from google.protobuf.json_format import MessageToDict
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 
 from tocsin._convert.job import from_job, to_job
-from tocsin._specs.job_documents import full_name
+from tocsin._specs.job_documents import Document, full_name
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._transport.retry import new_request_id
-from tocsin.errors import ApiError, InvalidArgument, NotFound
-from tocsin.v1 import access_pb2, job_pb2
+from tocsin.errors import (
+    ApiError,
+    DeadlineExceeded,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
+from tocsin.v1 import job_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web import guards
-from tocsin_node.web.pages.job_form import form_of, job_of
+from tocsin_node.web.pages import form_choices, job_form, subscription_form
+from tocsin_node.web.pages.form_fields import Draft, Form, Invalid, Problem, rows_of
+from tocsin_node.web.pages.form_problems import STAND_INS, checked, of_refusal
 from tocsin_node.web.pages.view import View
 
 FORM_BYTES_MAX = 2 * 1024 * 1024
 
+_PREVIEWED = ("job", "when", "cron", "every", "at", "tz", "exclude", "what", "more")
+_SCHEDULE_PATH = re.compile(r"\b(?:schedules|exclusions)\[[0-9]+\][\w.]*: ")
+
+
+class Proposal(NamedTuple):
+    job: job_pb2.Job  # as the form has it
+    validated: job_pb2.Job  # with the cluster's defaults and warnings
+    stored: job_pb2.Job | None
+    warnings: list[str]
+
 
 async def new(view: View) -> Response:
     view.require("editor")
-    own = (name for name in view.granted_queues if view.has("editor", name))
-    namespace = view.query("namespace") or next(own, "default")
-    queue = next(iter(view.granted_queues.get(namespace, ())), "")
-    document = {"job": f"{namespace}/", "command": "", "cron": "0 9 * * *", "tz": str(view.zone)}
-    return view.render(
-        "editor", form=form_of(document | {"queue": queue}), etag=0, dependants=[], warnings=[]
-    )
+    namespace = form_choices.first_namespace(view)
+    queues = await form_choices.queues_of(view, namespace, is_subscription=False)
+    document = {"job": f"{namespace}/", "cron": "0 9 * * *", "tz": str(view.zone)}
+    form = job_form.form_of(document | {"queue": queues.default})
+    form["what"] = "command"
+    return _page(view, "editor", form)
+
+
+async def new_subscription(view: View) -> Response:
+    view.require("editor")
+    namespace = form_choices.first_namespace(view)
+    queues = await form_choices.queues_of(view, namespace, is_subscription=True)
+    return _page(view, "subscription_editor", subscription_form.new_form(namespace, queues.default))
 
 
 async def edit(view: View) -> Response:
     view.require("editor", view.name)
     found = await view.get(job_pb2.GetJobRequest(name=view.name))
-    form, job = form_of(await _document(view, found.job)), from_job(found.job)
-    return view.render(
-        "editor",
-        form=form,
-        etag=found.job.etag,
-        dependants=found.dependants,
-        warnings=edit_warnings(job, job),
+    document, job = await _document(view, found.job), from_job(found.job)
+    if job.notify is None:
+        template, form = "editor", job_form.form_of(document)
+    else:
+        template, form = "subscription_editor", subscription_form.form_of(document, job)
+    warnings = edit_warnings(job, job)
+    return _page(
+        view, template, form, etag=job.etag, dependants=found.dependants, warnings=warnings
     )
+
+
+def _page(view: View, template: str, form: Form, **stored: Any) -> Response:
+    return view.render(
+        template,
+        form=form,
+        rows=partial(rows_of, form),
+        events=subscription_form.EVENTS,
+        alarms=subscription_form.ALARMS,
+        **{"etag": 0, "dependants": [], "warnings": []} | stored,
+    )
+
+
+async def choices(request: Request) -> Response:
+    """The queues and jobs to offer for the namespace in the form's name."""
+    view = View(request)
+    form = await _read_form(view)
+    view.require("editor")
+    queues, jobs = await _queues(view, form), await form_choices.jobs_of(view, _namespace(form))
+    return JSONResponse({"namespace": _namespace(form), "jobs": jobs, **queues._asdict()})
+
+
+async def _queues(view: View, form: Form) -> form_choices.Queues:
+    if form.get("watch") == "notify_all_namespaces":
+        return form_choices.Queues(None, form_choices.ADMIN_QUEUE)
+    return await form_choices.queues_of(view, _namespace(form), is_subscription="to" in form)
+
+
+def _namespace(form: Form) -> str:
+    return namespace_of(full_name(form.get("job", "").strip()))
 
 
 async def preview(request: Request) -> Response:
     view = View(request)
     form = await _read_form(view)
     # The schedule can be previewed before the rest is filled in.
-    placeholders = {"job": "new", "command": "true", "handler": "h", "url": "https://a.example"}
+    shown = {key: STAND_INS[key] for key in ("command", "handler", "url")}
+    shown |= {key: form.get(key, "") for key in _PREVIEWED}
+    namespace, is_stored = _namespace(form), form.get("etag", "0") != "0"
+    if not is_stored:
+        shown["job"] = f"{namespace}/new"
     try:
-        job, _ = await _job(placeholders | {key: value for key, value in form.items() if value})
-        namespace = namespace_of(full_name(job.name))
+        _, _, job, _ = await asyncio.to_thread(_read, shown)
         asked = job_pb2.PreviewFireTimesRequest(
-            name=job.name if form.get("etag", "0") != "0" else "",
+            name=job.name if is_stored else "",
             schedules=job.schedules,
             exclusions=[name if "/" in name else f"{namespace}/{name}" for name in job.exclusions],
             on_excluded=job.on_excluded,
         )
         found = await view.call(asked) if job.schedules else None
+    except Invalid as invalid:
+        problem = "\n".join(each.message for each in invalid.problems)
+        return view.render("_preview", preview=None, problem=problem)
     except ApiError as error:
-        return view.render("_preview", preview=None, problem=str(error))
+        return view.render("_preview", preview=None, problem=_SCHEDULE_PATH.sub("", str(error)))
     return view.render("_preview", preview=found, problem="")
 
 
 async def review(request: Request) -> Response:
-    """Compares the form with the stored job. Saving succeeds only while that is unchanged."""
+    """Compares the form with the stored job. Saving succeeds only while that is unchanged.
+
+    A form that cannot be saved gets its problems as JSON, and any other the review as HTML.
+    """
     view = View(request)
     form = await _read_form(view)
-    etag = form.get("etag", "0")
     try:
-        job, warnings = await _job(form)
-        proposed = await _validated(view, job)
-        stored = await _stored(view, proposed.name)
+        queue = (await _queues(view, form)).default
+        job, proposed, stored, warnings = await checked(form, partial(_proposal, view), queue=queue)
         before = dumped(await _document(view, stored)).splitlines() if stored else []
         after = dumped(await _document(view, proposed)).splitlines()
+    except Invalid as invalid:
+        return _refusal(form, invalid.problems)
     except ApiError as error:
-        return view.render("_review", problem=str(error))
-    if stored and etag == "0":
-        return view.render("_review", problem=f"A job named {stored.name} already exists.")
+        return _refusal(form, [Problem("", str(error))])
     job.etag = stored.etag if stored else 0
     warnings += [f"{proposed.name}: {warning}" for warning in proposed.warnings]
     warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
+    if "to" in form and (notify := from_job(proposed).notify):
+        warnings += subscription_form.event_warnings(form, notify)
     diff = await asyncio.to_thread(list, difflib.unified_diff(before, after, n=1000))
     return view.render(
         "_review",
-        problem="",
+        noun=_noun(form),
         name=proposed.name,
         exists=stored is not None,
-        conflict=str(job.etag) != etag,
+        conflict=str(job.etag) != form.get("etag", "0"),
         diff=diff[3:],
         warnings=warnings,
         stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
@@ -101,20 +168,44 @@ async def review(request: Request) -> Response:
     )
 
 
+def _noun(form: Form) -> str:
+    return "subscription" if "to" in form else "job"
+
+
+def _refusal(form: Form, problems: list[Problem]) -> Response:
+    title = f"This {_noun(form)} cannot be saved yet."
+    return JSONResponse({"title": title, "problems": [each._asdict() for each in problems]})
+
+
 async def _read_form(view: View) -> dict[str, str]:
-    await view.call(access_pb2.WhoAmIRequest())  # before any parsing
+    await view.identify()  # before any parsing
     form = await guards.read_object(view.request, FORM_BYTES_MAX)
     if not all(isinstance(value, str) for value in form.values()):
         raise InvalidArgument("form fields must be strings")
     return form
 
 
-async def _job(form: dict[str, str]) -> tuple[job_pb2.Job, list[str]]:
+def _read(form: Form) -> tuple[Draft, Document, job_pb2.Job, list[str]]:
     try:
-        job, warnings = await asyncio.to_thread(job_of, form)
-        return to_job(job), warnings
+        draft = (subscription_form if "to" in form else job_form).draft_of(form)
+        document, warnings = draft.read()
+        return draft, document, to_job(document.job), warnings
     except (ValueError, OverflowError) as error:
-        raise InvalidArgument(str(error)) from None
+        raise Invalid([Problem("", str(error))]) from None
+
+
+async def _proposal(view: View, form: Form) -> Proposal:
+    draft, document, job, warnings = await asyncio.to_thread(_read, form)
+    try:
+        validated = await _validated(view, job)
+    except (Unavailable, DeadlineExceeded):
+        raise
+    except ApiError as error:
+        raise Invalid(of_refusal(error, draft, document)) from None
+    stored = await _stored(view, validated.name)
+    if stored and form.get("etag", "0") == "0":
+        raise Invalid([Problem("job", f"a job named {stored.name} already exists")])
+    return Proposal(job, validated, stored, warnings)
 
 
 async def _stored(view: View, name: str) -> Any:
@@ -134,9 +225,10 @@ async def _validated(view: View, job: job_pb2.Job) -> Any:
 async def _document(view: View, job: job_pb2.Job) -> dict[str, Any]:
     """The job as in a job file, without the values that are the cluster's defaults."""
     bare = job_pb2.Job(name=job.name, handler=job.handler, queue=job.queue)
+    if job.HasField("notify"):
+        bare.notify.CopyFrom(job.notify)  # A subscription has other defaults.
     try:
-        # A subscription has other defaults, so all of its values are written out.
-        defaults = None if job.HasField("notify") else from_job(await _validated(view, bare))
+        defaults = replace(from_job(await _validated(view, bare)), notify=None)
     except ApiError:  # for example, its queue is no longer granted
         defaults = None
     try:

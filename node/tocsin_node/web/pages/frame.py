@@ -12,8 +12,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from tocsin.errors import ApiError, DeadlineExceeded, Unavailable
-from tocsin.v1 import access_pb2, cluster_pb2
-from tocsin_node.service.access.caller import Caller
+from tocsin.v1 import cluster_pb2
 from tocsin_node.web import sessions
 from tocsin_node.web.errors import status_of
 from tocsin_node.web.pages.view import READ_S, View
@@ -54,10 +53,7 @@ def page(
     async def respond(view: View) -> Response:
         try:
             await view.request.app.state.quorum.check(view)
-            identity = await view.call(access_pb2.WhoAmIRequest())
-            view.caller = Caller(identity.principal.name, tuple(identity.principal.roles))
-            view.display_name = identity.session.display_name
-            view.granted_queues = {each.name: list(each.queues) for each in identity.namespaces}
+            await view.identify()
             return await handler(view)
         except (Unavailable, DeadlineExceeded):
             return view.render("cluster", 503, statuses=await view.statuses(), unavailable=True)

@@ -15,9 +15,9 @@ from starlette.responses import HTMLResponse
 from tocsin._specs.times import in_zone, known_zone, parse_instant
 from tocsin._transport import partial
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
-from tocsin.v1 import cluster_pb2
+from tocsin.v1 import access_pb2, cluster_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.service.access.caller import NOBODY, Role
+from tocsin_node.service.access.caller import NOBODY, Caller, Role
 from tocsin_node.web import sessions
 from tocsin_node.web.pages.rendering import TEMPLATES
 
@@ -83,6 +83,12 @@ class View:
     def require(self, role: str, name: str = "") -> None:
         if not self.has(role, name):
             raise NotAllowed(self.caller.missing(Role(role), namespace_of(name)).message)
+
+    async def identify(self) -> None:
+        identity = await self.call(access_pb2.WhoAmIRequest())
+        self.caller = Caller(identity.principal.name, tuple(identity.principal.roles))
+        self.display_name = identity.session.display_name
+        self.granted_queues = {each.name: list(each.queues) for each in identity.namespaces}
 
     async def call(self, request: Message) -> Any:
         with partial.collecting(self.missing_shards):

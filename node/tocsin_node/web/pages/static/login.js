@@ -1,19 +1,20 @@
 import { $, post } from "./common.js";
+import { invalidFields, showProblems } from "./forms.js";
 
 export function startLogin(form) {
-  async function logIn(body) {
+  async function logIn(body, field) {
     try {
       await post("/login", body);
       const next = new URL(new URLSearchParams(location.search).get("next") ?? "/", location.origin);
       location.replace(next.origin === location.origin ? next : "/");
     } catch (error) {
-      Object.assign($("[role=alert]"), { hidden: false, textContent: error.message });
+      showProblems(form, [{ field, message: error.message }]);
     }
   }
 
   /** Accepts a bare token or the content of a credential file. */
-  function logInWith(text) {
-    logIn({ token: /"token"\s*:\s*"([^"]*)"/.exec(text)?.[1] ?? text.trim().slice(0, 600) });
+  function logInWith(text, field) {
+    logIn({ token: /"token"\s*:\s*"([^"]*)"/.exec(text)?.[1] ?? text.trim().slice(0, 600) }, field);
   }
 
   function useLink() {
@@ -24,9 +25,10 @@ export function startLogin(form) {
 
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    logInWith(form.token.value);
+    if (form.checkValidity()) logInWith(form.token.value, "token");
+    else showProblems(form, invalidFields(form));
   });
-  $("[type=file]").addEventListener("change", ({ target }) => target.files[0]?.text().then(logInWith));
+  $("[type=file]").addEventListener("change", ({ target }) => target.files[0]?.text().then((text) => logInWith(text, "file")));
   addEventListener("hashchange", useLink);
   useLink();
 }

@@ -1,5 +1,6 @@
 // Creates a token. The secret is generated here, and only its hash is sent.
 import { $, on, post } from "./common.js";
+import { invalidFields, showProblems } from "./forms.js";
 import { refresh } from "./live.js";
 
 async function generate() {
@@ -11,7 +12,7 @@ async function generate() {
 
 export function startTokens(dialog) {
   const [form, result] = [$("#token-form"), $("#token-result")];
-  const [problem, shown, download] = [$("[role=alert]", form), $("input", result), $("a", result)];
+  const [shown, download] = [$("input", result), $("a", result)];
   // A failed call is repeated unchanged, so that it cannot leave a token whose secret nobody has.
   let pending;
 
@@ -38,6 +39,7 @@ export function startTokens(dialog) {
   form.onsubmit = async (event) => {
     event.preventDefault();
     if (form.hasAttribute("aria-busy")) return;
+    if (!form.checkValidity()) return showProblems(form, invalidFields(form));
     form.setAttribute("aria-busy", "true");
     try {
       const token = (pending ??= await prepare());
@@ -45,7 +47,9 @@ export function startTokens(dialog) {
       pending = null;
       reveal(token);
     } catch (error) {
-      [problem.textContent, problem.hidden] = [error.message, false];
+      const { role } = form.elements;
+      const isAboutRole = error.message.includes(role.value);
+      showProblems(form, [{ field: isAboutRole && role.name, message: error.message }]);
     }
     form.removeAttribute("aria-busy");
   };
@@ -53,7 +57,8 @@ export function startTokens(dialog) {
   dialog.onclose = () => {
     URL.revokeObjectURL(download.href);
     form.reset();
-    [pending, shown.value, problem.hidden, form.hidden, result.hidden] = [null, "", true, false, true];
+    showProblems(form, []);
+    [pending, shown.value, form.hidden, result.hidden] = [null, "", false, true];
     refresh();
   };
   on("click", "#new-token", () => dialog.showModal());

@@ -1,6 +1,7 @@
 // The form that triggers a job with parameters, arguments or variables.
 import { call } from "./actions.js";
 import { $, $$ } from "./common.js";
+import { invalidFields, problemsOf, showProblems } from "./forms.js";
 
 // A text area changes line endings, so a value that was not edited is taken as the server sent it.
 const isEdited = (field) => field.value !== field.defaultValue.replaceAll(/\r\n?/g, "\n");
@@ -11,38 +12,41 @@ function bodyOf(form) {
   const args = [];
   let only = [];
   for (const field of $$("[data-kind]", form)) {
-    const { name, value, dataset } = field;
+    const { value, dataset } = field;
+    const name = field.name.slice(dataset.kind.length + 1);
     if (field.matches("select")) params[name] = JSON.parse(value);
     else if (field.matches("textarea") && !isEdited(field)) continue;
     else if (field.type === "date" && !value) continue;
     else if (dataset.kind === "only") only = value.trim() ? value.trim().split(/[\s,]+/) : [];
     else if (dataset.kind === "params") params[name] = value;
     else if (dataset.kind === "env") env[name] = value;
-    else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? checked(name, value) : JSON.stringify(value)}`);
+    else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? value : JSON.stringify(value)}`);
   }
   return { name: form.dataset.job, params, env, only, args: args.length ? `{${args.join(", ")}}` : "" };
 }
 
-// Returns the text itself, because parsing would round large integers.
-function checked(name, text) {
+// The text itself is sent, because parsing would round large integers.
+function checkJson(field) {
   try {
-    JSON.parse(text);
+    if (isEdited(field)) JSON.parse(field.value);
+    field.setCustomValidity("");
   } catch {
-    throw new Error(`${name}: enter a JSON value, such as true, 3 or "text".`);
+    field.setCustomValidity('Enter a JSON value, such as true, 3 or "text".');
   }
-  return text;
 }
 
 export function startTrigger(form) {
   form.onsubmit = async (event) => {
     event.preventDefault();
+    $$("[data-kind=json]", form).forEach(checkJson);
+    if (!form.checkValidity()) return showProblems(form, invalidFields(form));
     const button = $(".primary", form);
     button.disabled = true;
     try {
       const { run } = await call("JobService/TriggerJob", bodyOf(form));
       location.assign(`/runs/${run.name}`);
     } catch (error) {
-      Object.assign($("#trigger-problem"), { textContent: error.message, hidden: false });
+      showProblems(form, problemsOf(form, error.message));
     }
     button.disabled = false;
   };
