@@ -221,3 +221,9 @@ def test_an_update_names_stranded_notifications_and_moves_them(
         assert "1 run (manual-first) stranded" in tocsin(*create, "--update", *options).stderr
     assert "moved 1 waiting run" in tocsin(*create, "--update", "--move-runs").stderr
     assert client.get_run(run.name).queue == "notifications"
+
+
+def test_default_stands_for_the_default_events(tocsin: Tocsin, client: Client) -> None:
+    events = ("--on", "default", "--on", "blocked", "--on", "recovered")
+    assert tocsin("notification", "create", "ops", "--webhook", URL, *events).exit_code == 0
+    assert set(client.get_job("ops").notify.events) == {*MOST, "OVERDUE", "AUTO_PAUSED", "BLOCKED"}
