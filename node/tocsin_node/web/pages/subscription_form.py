@@ -159,7 +159,7 @@ def _take_target(draft: Draft, to: str) -> None:
         elif to == "program":
             payload = NotifyPayload(command=shlex.split(text))
         else:
-            payload = NotifyPayload(webhook=_webhook(draft, to, stored and stored.webhook))
+            payload = NotifyPayload(webhook=_webhook(draft, to, stored.webhook if stored else None))
     except ValueError as error:
         path, _, message = str(error).partition(": ")
         key = path.removeprefix("webhook.").partition(".")[0]
