@@ -126,6 +126,7 @@ SAMPLES = {
             "summary": "79s",
         }
     },
+    "all namespaces": {"name": "admin/all", "notify": {"all_namespaces": True}},
 }
 
 # Parts of a stored definition that the leader fills in when it plans the job.
@@ -239,7 +240,7 @@ def test_admission_sets_every_stored_field(config):
 
 
 def test_the_node_returns_what_it_admitted(sample, config):
-    assert leaves(sample) <= leaves(definition(NAME, admitted(sample, config)))
+    assert leaves(sample) <= leaves(definition(sample.name, admitted(sample, config)))
 
 
 def test_a_batch_admits_what_a_single_request_does(sample, config):

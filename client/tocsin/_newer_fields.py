@@ -44,6 +44,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "TriggerJobRequest": ("only",),
         "TriggerJobLaterRequest": ("only",),
         "Need": ("same_day",),
+        "Notify": ("all_namespaces",),
         "Param": ("today_zone",),
         "PauseJobRequest": ("silent",),
         "PauseQueueRequest": ("silent",),

@@ -203,7 +203,7 @@ class Server:
         self._services.queues.sharing = self.shards.queues
         self._services.jobs.writes.claim_queues = self.shards.queues.claim
         self._services.access.prepare_grant = self.shards.fences.prepare_grant
-        self._services.access.spread = self.shards.copies.spread
+        self._services.access.spread = self._services.jobs.spread = self.shards.copies.spread
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)

@@ -503,6 +503,12 @@ ATTRIBUTE_FIELDS = (
         completes="jobs",
     ),
     Field(
+        "notify_all_namespaces",
+        Flag(),
+        "Run on events from every namespace. For an admin, in the namespace admin.",
+        attribute="notify.all_namespaces",
+    ),
+    Field(
         "notify_after_failures",
         Number(1, 10_000),
         "Run once per streak of failures, when N runs of a job have failed in a row.",

@@ -70,12 +70,15 @@ class Notify:
             a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
         summary: The least time between deliveries, 1 s to 1 day. The events in between arrive as a
             SUMMARY. Not for webhooks and commands.
+        all_namespaces: Watch the jobs of every namespace, including future ones. Only an admin can
+            set it, for a job in the namespace `admin`. An update cannot turn it off.
     """
 
     events: Sequence[EventKind | str] = ()
     jobs: Sequence[str] = ()
     after_failures: int = 0
     summary: timedelta | None = None
+    all_namespaces: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))

@@ -1031,19 +1031,27 @@ class ListStallsRequest(_message.Message):
 
     PARENT_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    NOTIFICATIONS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    notifications: _builtins.bool
+    """Instead of stalls, list what keeps failures from being reported. The kinds are `unwatched`
+    (failing jobs that no active subscription watches; the subject is their namespace),
+    `delivery_failing` and `no_sender` (subscriptions; the subject is their queue). An older leader
+    ignores this field. Default: false.
+    """
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        notifications: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -101,10 +101,13 @@ class Parent:
     namespace: str = ""
     job: str = ""  # full name
     permitted: frozenset[str] | None = None  # the namespaces open to the caller; None: all
+    closed: str | None = None  # a namespace that is left out in any case
 
     def holds(self, job_name: str) -> bool:
         """Whether the job with this full name is included."""
         if self.permitted is not None and job_name.partition("/")[0] not in self.permitted:
+            return False
+        if self.closed is not None and job_name.partition("/")[0] == self.closed:
             return False
         if self.job:
             return job_name == self.job

@@ -17,6 +17,7 @@ from tocsin_node.admission import params
 from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
+    printable,
 )
 from tocsin_node.admission.fan_out import fan_out
 from tocsin_node.admission.fields import (
@@ -33,6 +34,7 @@ from tocsin_node.admission.fields import (
 )
 from tocsin_node.admission.needs import with_needs
 from tocsin_node.config import Config
+from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.job_traits import has_relative_names
 from tocsin_node.core.model import (
     DAY_MS,
@@ -73,6 +75,8 @@ ERROR_KIND_CHARS_MAX = 128
 CONTENT_TYPE_CHARS_MAX = 128
 BACKOFF_MS_MAX = 31 * DAY_MS
 PERMILLE = 1_000
+
+_WATCH_ALL = "as an admin, use --all-namespaces (notify_all_namespaces in a job file)"
 CACHED_BYTES_MAX = 8_192  # of a cached definition; unknown fields can make one large
 CACHED_MAX = 5_000  # policies, and schedule lists, in a `SpecReader`
 CONCURRENCY_KEY = re.compile(r"[A-Za-z0-9._:-]{1,63}")
@@ -575,7 +579,16 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
         problem = "got a duration, allowed: none for a webhook or command, which gets each event"
         faults.add(f"{where}.summary", problem)
     watched = _watched(job, f"{where}.jobs", faults)
-    return Notify(tuple(sorted(events)), watched, after_failures, summary_ms)
+    if job.notify.all_namespaces:
+        if watched:
+            faults.add(f"{where}.jobs", "got a value, allowed: none when all_namespaces is set")
+        if not job.name.startswith(f"{ADMIN_NAMESPACE}/"):
+            wanted = f"{ADMIN_NAMESPACE}/{job.name.rpartition('/')[2][:63]}"
+            allowed = f"a name such as {printable(wanted)}, because it watches all namespaces"
+            faults.expected(f"{field}.name", job.name, allowed)
+    return Notify(
+        tuple(sorted(events)), watched, after_failures, summary_ms, job.notify.all_namespaces
+    )
 
 
 def _names_program(payload: bytes) -> bool:
@@ -589,16 +602,32 @@ def _names_program(payload: bytes) -> bool:
 def _watched(job: job_pb2.Job, field: str, faults: Violations) -> tuple[str, ...]:
     """The full names of the jobs that a subscription watches, which must be in its namespace."""
     namespace = namespace_of(job.name) if "/" in job.name else DEFAULT_NAMESPACE
+    own = printable(job.name.rpartition("/")[2][:63])
     found: list[str] = []
     for number, text in enumerate(job.notify.jobs):
         where, before = f"{field}[{number}]", len(faults.found)
+        if (advice := _instead_of_pattern(text, namespace, own)) is not None:
+            faults.expected(where, text, f"the name of one job; {advice}")
+            continue
         full = job_name(text if "/" in text else f"{namespace}/{text}", where, faults)
-        if len(faults.found) == before and namespace_of(full) != namespace:
-            faults.expected(where, text, f"a job of the subscription's own namespace, {namespace}")
+        if len(faults.found) == before and (other := namespace_of(full)) != namespace:
+            advice = f"to watch this one, name the subscription {other}/{own}, or {_WATCH_ALL}"
+            allowed = f"a job of the subscription's own namespace, {namespace}; {advice}"
+            faults.expected(where, text, allowed)
         found.append(full)
     if len(set(found)) < len(found):
         faults.add(field, "got a job twice, allowed: each once")
     return tuple(sorted(found))
+
+
+def _instead_of_pattern(text: str, namespace: str, own: str) -> str | None:
+    """What to do if a watched job was written as a pattern or a namespace; otherwise None."""
+    if "*" not in text and not text.endswith("/"):
+        return None
+    named = text.partition("/")[0] if "/" in text else namespace
+    if named != namespace and NAME_PART.fullmatch(named):
+        return f"to watch all of {named}, name the subscription {named}/{own} and list no jobs"
+    return f"list no jobs to watch all of {printable(namespace[:63])}, or {_WATCH_ALL}"
 
 
 def _labels(

@@ -206,6 +206,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
     if spec.notify is not None:
         proto.notify.events.extend(EVENT[kind] for kind in spec.notify.events)
         proto.notify.jobs.extend(spec.notify.jobs)
+        proto.notify.all_namespaces = spec.notify.all_namespaces
         proto.notify.after_failures = spec.notify.after_failures
         if spec.notify.summary_ms:
             proto.notify.summary.FromMilliseconds(spec.notify.summary_ms)

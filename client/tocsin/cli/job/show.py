@@ -215,7 +215,8 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
     if job.notify is None:
         return []
     events = ", ".join(event_names(job.notify))
-    fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
+    scope = "all namespaces" if job.notify.all_namespaces else "its namespace"
+    fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or scope)]
     if job.notify.after_failures:
         fields.append(("after failures", f"{job.notify.after_failures} in a row, once per streak"))
     if job.notify.summary:

@@ -220,6 +220,8 @@ AnyCommand = (
     | RecordOldWorkers
     | CopyRows
     | CopyChecked
+    | RelayEvents
+    | ConfirmRelayed
 )
 
 

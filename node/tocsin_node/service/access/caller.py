@@ -8,8 +8,9 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from tocsin_node.admission import Parent, RequestError, printable
-from tocsin_node.core.access import team_of
+from tocsin_node.core.access import ADMIN_NAMESPACE, team_of
 from tocsin_node.core.model import ALARM_EVENTS, JobSpec, namespace_of
+from tocsin_node.core.rules.all_namespaces import is_for_all
 from tocsin_node.core.store.access import Access, missing_grant
 
 ALL = "*"  # the scope that covers every namespace or queue
@@ -37,13 +38,24 @@ _INCLUDES: Mapping[Role, tuple[Role, ...]] = {
 
 @dataclass(frozen=True)
 class Caller:
-    """The identity behind a call, as of log index `index`."""
+    """The identity behind a call, as of log index `index`.
+
+    Attributes:
+        closed: a namespace in which the caller's roles do not count, although they cover it.
+    """
 
     name: str
     roles: tuple[str, ...]
     token_id: str = ""
     is_root_token: bool = False
     index: int = field(default=0, compare=False)
+    closed: str | None = None
+
+    def under(self, access: Access) -> Caller:
+        """The caller without its roles in `ADMIN_NAMESPACE`, if that is only for admins."""
+        if access.is_admin_closed and self.sees(ADMIN_NAMESPACE) and not self.has(Role.ADMIN):
+            return replace(self, closed=ADMIN_NAMESPACE)
+        return self
 
     @functools.cached_property
     def scopes(self) -> Mapping[Role, frozenset[str]]:
@@ -59,6 +71,8 @@ class Caller:
         return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:
+        if scope == self.closed and role is not Role.WORKER:  # a worker's scope is a queue
+            return False
         scopes = self.scopes[role]
         return ALL in scopes or scope in scopes
 
@@ -68,6 +82,8 @@ class Caller:
 
     def missing(self, role: Role, scope: str = "", purpose: str = "") -> RequestError:
         """Returns a PERMISSION_DENIED error that names the missing role."""
+        if scope == self.closed and role is not Role.WORKER:
+            role, scope, purpose = Role.ADMIN, "", f"for namespace {scope}"
         name = f"{role}:{printable(scope[:64])}" if scope not in ("", ALL) else str(role)
         message = f"{self.name} needs the role {name} {purpose}".rstrip()
         return RequestError("PERMISSION_DENIED", message, detail={"role": name})
@@ -87,6 +103,8 @@ class Caller:
 
     def narrow(self, parent: Parent, role: Role = Role.VIEWER) -> Parent:
         """Restricts a list, watch or bulk change to the namespaces where the caller has a role."""
+        if self.closed is not None:
+            parent = replace(parent, closed=self.closed)
         return parent if self.has(role) else replace(parent, permitted=self.scopes[role])
 
     def visible_queues(self, access: Access) -> frozenset[str] | None:
@@ -103,6 +121,9 @@ class Caller:
             is_dev: whether this is `tocsin dev`. An admin may then use a queue that is not granted
                 to the namespace, because `tocsin dev` adds the grant when a run waits.
         """
+        if is_for_all(spec):
+            self.require(Role.ADMIN, purpose="to subscribe to all namespaces")
+            return  # It has no upstream jobs, and its queue needs no grant.
         self.require(Role.EDITOR, namespace_of(name))
         if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):
             self.require(Role.ADMIN, purpose="to subscribe to cluster alarms")

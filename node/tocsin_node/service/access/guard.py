@@ -284,7 +284,8 @@ class Guard:
         if isinstance(answer, bytes):
             said = access_pb2.WhoAmIResponse.FromString(answer)
             roles = tuple(said.principal.roles)
-            return Caller(said.principal.name, roles, said.token_id, index=said.applied_index)
+            confirmed = Caller(said.principal.name, roles, said.token_id, index=said.applied_index)
+            return confirmed.under(self._replica.state.access)
         sha256 = bearer_hash(context.authorization)
         if (caller := self._local_caller(sha256)) is None:
             raise invalid_token(self._replica.state, sha256, self._replica.clock.now_ms())

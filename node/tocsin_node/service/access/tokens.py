@@ -34,14 +34,16 @@ class Verifier:
             return Caller(ROOT, (Role.ADMIN,), token_id, is_root_token=True)
         session = state.access.sign_ins.active(token_id, now_ms)
         if session is not None and session.sha256 == sha256:
-            return Caller(session.principal, session.roles, token_id)
+            return Caller(session.principal, session.roles, token_id).under(state.access)
         token = state.access.tokens.get(token_id)
         if token is None or token.sha256 != sha256 or token.status(now_ms) != "active":
             return None
         if token.principal == ROOT:
             return Caller(ROOT, (Role.ADMIN,), token_id) if token.parent in self._admins else None
         principal = state.access.principals.get(token.principal)
-        return None if principal is None else Caller(principal.name, principal.roles, token_id)
+        if principal is None:
+            return None
+        return Caller(principal.name, principal.roles, token_id).under(state.access)
 
 
 def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:

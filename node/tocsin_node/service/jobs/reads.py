@@ -153,7 +153,7 @@ class JobReads(ServiceBase):
     async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:
         """Yields the visible job names after `name` in order, including those added meanwhile."""
         pace = self._slices.begin()
-        restricted = not caller.has(Role.VIEWER)
+        restricted = not caller.has(Role.VIEWER) or caller.closed is not None
         while names := self._names.after(name, most=SCAN_NAMES):
             for at, name in enumerate(names):  # noqa: PLR1704 -- goes on after the last one
                 if at % CHECK_EVERY == 0:

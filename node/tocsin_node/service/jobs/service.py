@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from tocsin_node.core.model import Run
+from tocsin_node.core.rules.sharding import relay
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.service._pages import (
     Slices,
 )
 from tocsin_node.service.call_queue import CallQueue
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
@@ -18,6 +21,9 @@ from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
 from tocsin_node.service.jobs.writes import JobWrites
 from tocsin_node.service.stalls.service import Stalls
+
+_Request = TypeVar("_Request")
+_Response = TypeVar("_Response")
 
 
 class JobService:
@@ -35,13 +41,15 @@ class JobService:
         waits_for: Callable[[Run], str] = lambda run: "",
         may_plan_zones: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._replica = replica
+        self.spread: Callable[[bool, float], Awaitable[None]] | None = None  # set by the server
         self.writes = writes = JobWrites(replica, zones, may_plan_zones, stalls)
-        self.CreateJob = writes.CreateJob
-        self.UpdateJob = writes.UpdateJob
-        self.ApplyJobs = writes.ApplyJobs
-        self.DeleteJob = writes.DeleteJob
-        self.PauseJob = writes.PauseJob
-        self.ResumeJob = writes.ResumeJob
+        self.CreateJob = self._copied(writes.CreateJob)
+        self.UpdateJob = self._copied(writes.UpdateJob)
+        self.ApplyJobs = self._copied(writes.ApplyJobs)
+        self.DeleteJob = self._copied(writes.DeleteJob)
+        self.PauseJob = self._copied(writes.PauseJob)
+        self.ResumeJob = self._copied(writes.ResumeJob)
 
         reads = JobReads(replica, slices, waits_for, stalls)
         self.names = reads.names
@@ -69,3 +77,17 @@ class JobService:
         self.TriggerJobs = triggers.TriggerJobs
         self.StreamTriggers = triggers.StreamTriggers
         self.close = triggers.close
+
+    def _copied(
+        self, write: Callable[[_Request, CallContext], Awaitable[_Response]]
+    ) -> Callable[[_Request, CallContext], Awaitable[_Response]]:
+        """Makes a write that changes a subscription to all namespaces wait for the other shards."""
+
+        async def handle(request: _Request, context: CallContext) -> _Response:
+            before = relay.originals(self._replica.state)
+            response = await write(request, context)
+            if self.spread is not None and relay.originals(self._replica.state) != before:
+                await self.spread(False, context.timeout_s())
+            return response
+
+        return handle

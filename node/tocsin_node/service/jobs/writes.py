@@ -19,8 +19,8 @@ from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
+from tocsin_node.core.rules import all_namespaces, checks, dependants
 from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules import checks, dependants
 from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
@@ -463,6 +463,8 @@ class JobWrites(ServiceBase):
             self._require_support(spec)
         rejected = None if in_batch else dependants.refusal(state, name, spec, before)
         if rejected is not None and not ties.is_settled_by_writing(state, name, rejected):
+            raise status.of_rejected(rejected)
+        if (rejected := all_namespaces.job_refusal(state, name, spec)) is not None:
             raise status.of_rejected(rejected)
         _require_calendars(state, spec)
         if before is None:

@@ -96,7 +96,7 @@ class OverviewService(ServiceBase):
         for batch in batches:
             for name in _candidates(state, batch, words, failing=failing):
                 job = state.job(name)
-                if job is None or not wanted.matches(job, state):
+                if job is None or not (context.caller.sees(name) and wanted.matches(job, state)):
                     continue
                 if len(response.matches) == size:
                     last = response.matches[-1].job.name
@@ -238,12 +238,14 @@ class OverviewService(ServiceBase):
         async def compute() -> Message:
             state = self._replica.state
             scanner = begin(state, self._replica.clock.now_ms())
-            names = chain.from_iterable(_batches(self._names(), prefixes))
+            names: Iterator[str] = chain.from_iterable(_batches(self._names(), prefixes))
+            if context.caller.closed is not None:
+                names = filter(context.caller.sees, names)
             await self._slices.begin().run(scanner.scan(filter(None, map(state.job, names))))
             return scanner.response()
 
         # Operators see error messages, so they do not share a result with viewers.
-        key = type(request), prefixes, context.caller.scopes[Role.OPERATOR]
+        key = type(request), prefixes, context.caller.scopes[Role.OPERATOR], context.caller.closed
         return await self._scans.result(key, compute)
 
 

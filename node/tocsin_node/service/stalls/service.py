@@ -60,7 +60,7 @@ class Stalls(ServiceBase):
                 await time_slice.pause_if_expired()
             return survey.response()
 
-        key = namespace, caller.roles, request.stale_ok
+        key = namespace, caller.roles, caller.closed, request.stale_ok
         return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
 
     async def MoveRuns(  # noqa: N802

@@ -1,4 +1,4 @@
-"""Removes a shard, once home has stored its part of the access log."""
+"""Removes a shard, once home has its part of the access log and its outbox of events."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from tocsin_node.core.rules.sharding.shards import cannot_remove
 from tocsin_node.core.sharding import ShardState
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CallContext
+from tocsin_node.shards.copies.relay import FLUSH_OUTBOX
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers, Procedure, Procedures
 
 PAGE_EVENTS = 1_000
@@ -32,9 +33,11 @@ class Removal:
         """At home's leader. A repeat continues after the events that are already stored."""
         replica, state = self._replica, self._replica.state
         shard = state.sharding.shard(shard_id)
-        has_log = state.access.enabled and shard is not None and shard.state is ShardState.ACTIVE
-        is_lost = False
-        if has_log and cannot_remove(state, shard_id) is None:
+        is_active = shard is not None and shard.state is ShardState.ACTIVE
+        is_leaving, is_lost = is_active and cannot_remove(state, shard_id) is None, False
+        if is_leaving and state.access.all_watchers:
+            await self._take_outbox(shard_id, context)
+        if is_leaving and state.access.enabled:
             if state.schema >= KeepEvents.schema:
                 is_lost = not await self._keep_log(shard_id, context)
             else:
@@ -47,6 +50,15 @@ class Removal:
             log.warning("shard %d was removed while down; its access log is lost", shard_id)
             gap = KeepEvents(shard_id, (self._gap(shard_id, context),))
             await replica.execute(gap, reserved=True)
+
+    async def _take_outbox(self, shard_id: int, context: CallContext) -> None:
+        timeout_s = min(CALL_TIMEOUT_S, context.timeout_s() / 2)
+        try:
+            await self._peers.call(shard_id, FLUSH_OUTBOX, True, timeout_s=timeout_s)
+        except RequestError as error:
+            if error.reason != "SHARD_UNAVAILABLE" or timeout_s < LAST_TRY_S:
+                raise
+            log.warning("shard %d does not answer; events that it has not sent are lost", shard_id)
 
     async def _keep_log(self, shard_id: int, context: CallContext) -> bool:
         """Returns False if the shard does not answer."""

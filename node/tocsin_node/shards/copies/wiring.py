@@ -9,6 +9,7 @@ from tocsin_node.group import RaftGroup
 from tocsin_node.raft.errors import OutcomeUnknown
 from tocsin_node.shards.copies.reading import READ_COPY, Pages
 from tocsin_node.shards.copies.receiver import Receiver
+from tocsin_node.shards.copies.relay import EventRelay
 from tocsin_node.shards.copies.sender import Sender
 from tocsin_node.shards.procedures import Peers, Procedures
 
@@ -24,6 +25,8 @@ class Copies:
         self._sender = Sender(replica, peers)
         self.receiver = Receiver(replica, peers) if replica.config.shard_id else None
         group.leadership.add(self.receiver or self._sender)
+        if self.receiver is not None:
+            group.leadership.add(EventRelay(replica, peers, procedures))
         pages = Pages(replica, None if self.receiver else self._sender.latest)
         procedures.add(READ_COPY, pages.read)
 

@@ -11,6 +11,7 @@ from tocsin.v1 import shard_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.admission.fields import QUEUE_ALLOWED
+from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.command import AbortDeparture, BeginMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.moving import home
@@ -202,6 +203,7 @@ class MoveService:
         groups = dict(zip(shards, found, strict=True))
         pinned = set() if request.allow_older_workers else set(self._older_workers())
         pinned.update(pin.namespace for pin in await self._fence_pins())
+        pinned.add(ADMIN_NAMESPACE)
         groups[HOME] = [
             replace(group, is_pinned=not pinned.isdisjoint(group.ties)) for group in groups[HOME]
         ]

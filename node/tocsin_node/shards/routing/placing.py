@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from tocsin_node.admission import RequestError
+from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.command import AdoptNamespace, PlaceNamespace
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Rejected
@@ -137,6 +138,8 @@ class Placing:
     def _free_choice(self, group: Sequence[Wish]) -> int:
         """Repeats the choice for concurrent first writes, since only one placement takes effect."""
         for wish in group:
+            if wish.namespace == ADMIN_NAMESPACE:  # its subscriptions to all namespaces need home
+                return HOME
             if wish.namespace in self._chosen:
                 return self._chosen[wish.namespace]
         return least_loaded(self._replica.state, self._loads)

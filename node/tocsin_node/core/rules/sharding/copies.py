@@ -163,7 +163,7 @@ def marker(state: State) -> object:
         state.sharding.put_count,
         state.index if state.changed_gates else 0,
         (state.schema, state.roster.change_count, state.tzdata, len(state.zones)),
-        [state.jobs[name] for name in access.all_watchers],
+        relay.originals(state),
     )
 
 

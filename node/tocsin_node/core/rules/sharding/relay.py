@@ -20,6 +20,12 @@ from tocsin_node.core.rules import notifications
 from tocsin_node.core.store.state import State
 
 
+def originals(state: State) -> list[Job]:
+    """The records that home must copy. There are none in another shard, or without shards."""
+    names = state.access.all_watchers if state.sharding.is_sharded else ()
+    return [state.jobs[name] for name in names]
+
+
 def rows(state: State) -> Mapping[str, Job]:
     """The subscriptions to all namespaces, without their payloads, which can hold secrets."""
     names = state.subscriptions.get(ALL_WATCHERS, ())
