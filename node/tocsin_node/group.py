@@ -19,6 +19,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.incidents import Incidents
 from tocsin_node.leader.job_cleaner import JobCleaner
+from tocsin_node.leader.late_events import LateEvents
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.needs import Needs
@@ -109,6 +110,7 @@ class RaftGroup:
                 *job_loops,
                 Resumer(self.replica, job_loops),
                 AlarmEvents(self.replica),
+                LateEvents(self.replica),
                 self.incidents,
                 BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 Backfills(self.replica),

@@ -57,6 +57,7 @@ OWN = (
     commands.LeaseUsed, commands.RaiseAlert, commands.CancelDeleted, commands.ReplanJob,
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
+    commands.SendWithheld,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
     commands.RepairTimes, commands.ReportIncident,
 )  # fmt: skip

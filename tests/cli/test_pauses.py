@@ -88,6 +88,20 @@ async def test_a_pause_ends_by_itself_under_a_new_leader(team, what):
     assert team.started == ["a"]
 
 
+@pytest.mark.parametrize("what", ["job pause a", "queue pause default", "namespace pause default"])
+async def test_a_silent_pause_delays_an_alert_until_it_ends(team, what):
+    await team.create("a", must_succeed_within=timedelta(seconds=8))
+    await team.create("ops", notify=Notify())
+    assert "needs --until" in team.tocsin(f"{what} --silent", exit_code=2).stderr
+    assert ", silent" in team.tocsin(f"{what} --silent --until 2027-01-01T06:05Z").stdout
+    await team.cluster.advance(200)
+    await team.cluster.kill_leader()
+    assert team.events == []
+    for _ in range(3):
+        await team.cluster.advance(100)
+    assert [event.kind for event in team.events] == [EventKind.ALERT_RAISED]
+
+
 async def test_the_end_of_a_pause_is_bounded_and_a_later_pause_replaces_it(team):
     await team.create("a")
     now = team.cluster.now

@@ -47,7 +47,7 @@ def fill(message, numbers, depth=0):
                 else:
                     fill(each, numbers, depth + 1)
         elif kind and kind.full_name.startswith("google."):
-            target.seconds = next(numbers)
+            (target.add() if is_repeated(field) else target).seconds = next(numbers)
         elif not kind and is_repeated(field):
             target.extend([scalar(field, numbers), scalar(field, numbers)])
         elif not kind:

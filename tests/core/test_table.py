@@ -148,6 +148,7 @@ LeaseUsed                          | `RUN_NOT_FOUND` | `FENCED`              | =
 LeaseUsed, stale token             | `RUN_NOT_FOUND` | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`      | `FENCED`      | `FENCED`
 RaiseAlert                         | `NOT_READY`     | `NOT_READY`           | `NOT_READY`           | `NOT_READY`           | `NOT_READY`           | `NOT_READY`   | `NOT_READY`   | `NOT_READY`
 RaiseAlert, of a late job          | =               | =                     | =                     | =                     | =                     | =             | =             | =
+SendWithheld                       | again | again | again | again | again | again | again | again
 RaiseOverdue                       | again           | again                 | again                 | again                 | again                 | again         | again         | again
 SetCalendar                        | =               | =                     | =                     | =                     | =                     | =             | =             | =
 DeleteCalendar                     | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND` | `CALENDAR_NOT_FOUND`
@@ -557,6 +558,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "LeaseUsed, stale token": lambda m: c.LeaseUsed(FIRST, token(m) - 1, 5_000),
     "RaiseAlert": lambda m: c.RaiseAlert(NAME, m.state.jobs[NAME].uid),
     "RaiseAlert, of a late job": late_job,
+    "SendWithheld": lambda m: c.SendWithheld(NAME),
     "RaiseOverdue": lambda m: c.RaiseOverdue(NAME),
     "SetCalendar": lambda m: c.SetCalendar(m.request(), "default/days", 0, CalendarSpec()),
     "DeleteCalendar": lambda m: c.DeleteCalendar(m.request(), "default/days", 0),

@@ -52,6 +52,7 @@ def commands_about_a(change):
         c.ReplanZones(change, *seen, (), PLAN),
         c.RaiseAlert(JOB, 1),
         c.RaiseOverdue(RUN),
+        c.SendWithheld(JOB),
         c.SetCalendar(KEY, "a/days", 0, CalendarSpec()),
         c.DeleteCalendar(KEY, "a/days", 0),
         c.Grant(RUN, "w", "w"),

@@ -177,7 +177,15 @@ def view(state, namespace):
         "incidents": state.incidents.within(namespace),
         **{
             name: own(getattr(state, name))
-            for name in ("pauses", "deadlines", "streaks", "reported", "dropped_events")
+            for name in (
+                "pauses",
+                "deadlines",
+                "streaks",
+                "reported",
+                "dropped_events",
+                "pause_times",
+                "withheld",
+            )
         },
         # A shard records this for unwatched jobs too, but only while it has any subscription.
         "failing": {

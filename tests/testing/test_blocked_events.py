@@ -73,6 +73,22 @@ async def site():
         yield site
 
 
+@pytest.mark.slow
+async def test_pauses_delay_blocked_until_they_end(site):
+    await site.subscribe("admin/all", (*BOTH, "ALERT_RAISED"), all_namespaces=True)
+    await site.job("a", schedules=MINUTELY, must_succeed_within=timedelta(minutes=1))
+    await site.client.pause_job("admin/all")
+    until = site.cluster.now + timedelta(minutes=4)
+    await site.client.pause_queue("default", until=until, silent=True)
+    await site.advance(230)
+    assert site.events == {}
+    await site.advance(120)
+    assert (site.kinds(), site.kinds("admin/all")) == ([BLOCKED], [])
+    await site.client.resume_job("admin/all")
+    await site.advance(120)
+    assert sorted(site.kinds("admin/all")) == [EventKind.ALERT_RAISED, BLOCKED]
+
+
 async def dead_worker(site):
     """It served two queues, and shared one of them with a worker that stays."""
     await site.worker("other")

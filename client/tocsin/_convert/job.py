@@ -216,6 +216,7 @@ def from_job(message: job_pb2.Job) -> Job:
         host_wait=optional_duration(message, "host_wait") or None,
         held=message.held,
         resume_time=optional_time(message, "resume_time"),
+        silent=message.silent,
         held_run_count=message.held_run_count,
         catchup_count=message.catchup_count,
         catchup_run_count=message.catchup_run_count,

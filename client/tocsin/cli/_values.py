@@ -71,10 +71,21 @@ until_option = click.option(
     help="End the pause at this time: +2h, 14:00 in this machine's zone, 'tomorrow 09:00' or "
     "2026-11-29T07:00Z. At most 366 days ahead.  [default: no end]",
 )
+silent_option = click.option(
+    "--silent",
+    is_flag=True,
+    help="Send no notifications during the pause, and afterwards only the problems that remain. "
+    "Needs --until.",
+)
+
+
+def check_silent(*, silent: bool, until: datetime | None) -> None:
+    if silent and until is None:
+        raise click.UsageError("--silent needs --until, so that notifications cannot stay off")
 
 
 def shown_pause(paused: Job | Queue) -> str:
     """Such as `paused`, or `paused and held until 2026-11-29T07:00:00Z`."""
     held = " and held" if isinstance(paused, Job) and paused.held else ""
     until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
-    return f"paused{held}{until}"
+    return f"paused{held}{until}{', silent' if paused.silent else ''}"

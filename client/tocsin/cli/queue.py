@@ -24,7 +24,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli._values import ParamType, shown_pause, until_option
+from tocsin.cli._values import ParamType, check_silent, shown_pause, silent_option, until_option
 from tocsin.schedule import duration
 from tocsin.types import Queue, QueueKind, RateLimit
 
@@ -206,11 +206,15 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     @click.argument("name", shell_complete=names_of)
     @click.option("--note", default="", help="Reason for the pause, shown with pending runs.")
     @until_option
+    @silent_option
     @global_options
     @pass_settings
-    def pause(settings: Settings, /, *, name: str, note: str, until: datetime | None) -> None:
+    def pause(
+        settings: Settings, /, *, name: str, note: str, until: datetime | None, silent: bool
+    ) -> None:
+        check_silent(silent=silent, until=until)
         with settings.client() as client:
-            found = client.pause_queue(name, note, kind, until=until)
+            found = client.pause_queue(name, note, kind, until=until, silent=silent)
             _note_if_unused(client, found)
             _show(settings, found)
 

@@ -343,6 +343,7 @@ class JobCalls(RunCalls):
         *,
         hold: bool = False,
         until: datetime | None = None,
+        silent: bool = False,
         request_id: str | None = None,
     ) -> Job:
         """Stops scheduling a job. Running attempts continue, and triggers still work.
@@ -351,6 +352,8 @@ class JobCalls(RunCalls):
             note: Why the job is paused. At most 256 characters.
             hold: Also keep waiting runs, retries and runs created by `after` from starting.
             until: When the job resumes by itself, in the next 366 days.
+            silent: Send no notifications about the job during the pause, and afterwards only the
+                problems that remain. Needs `until`.
 
         Raises:
             NotFound: The job does not exist.
@@ -366,6 +369,7 @@ class JobCalls(RunCalls):
             note=note,
             hold=hold,
             resume_time=pause_end(until),
+            silent=silent,
             request_id=request_id_or_new(request_id),
         )
         await self._require_fields(request)

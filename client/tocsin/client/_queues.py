@@ -83,6 +83,7 @@ class QueueCalls(ServiceCalls):
         kind: QueueKind | str = QueueKind.QUEUE,
         *,
         until: datetime | None = None,
+        silent: bool = False,
         request_id: str | None = None,
     ) -> Queue:
         """Stops dispatching the runs of a queue or namespace.
@@ -91,6 +92,8 @@ class QueueCalls(ServiceCalls):
 
         Args:
             until: When the pause ends by itself, in the next 366 days.
+            silent: Send no notifications about its jobs during the pause, and afterwards only the
+                problems that remain. Needs `until`.
 
         Example:
             >>> client.pause_queue("mail", "provider outage").paused
@@ -103,6 +106,7 @@ class QueueCalls(ServiceCalls):
             name=name,
             note=note,
             resume_time=pause_end(until),
+            silent=silent,
             request_id=request_id or new_request_id(),
         )
         await self._require_fields(request)

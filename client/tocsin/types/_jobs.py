@@ -138,6 +138,12 @@ class Event:
         dashboard_url: The address of the dashboard, if a node serves one. Set only in a handler.
         nominal_time, covers_from_time, covers_to_time, covers_count, upstream: Those of the
             affected run.
+        failed_parts, failed_part_count: For DEAD_LETTER, the first 10 parts or hosts that failed,
+            and how many did.
+        failed_times, failed_time_count: For RECOVERED, the newest 10 nominal times whose run failed
+            and has not succeeded since, and how many there are.
+        needed_by: For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks
+            or will block.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
     """
 
@@ -161,6 +167,11 @@ class Event:
     covers_count: int = 0
     upstream: str = ""
     incident: Incident | None = None
+    failed_parts: Sequence[str] = ()
+    failed_part_count: int = 0
+    failed_times: Sequence[datetime] = ()
+    failed_time_count: int = 0
+    needed_by: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -258,6 +269,7 @@ class Job:
         host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
+        silent: Output only. Its pause is silent; see `pause_job`.
         catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
             run would cover several occurrences.
         held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
@@ -339,6 +351,7 @@ class Job:
     held_run_count: int = 0
     catchup_count: int = 0
     catchup_run_count: int = 0
+    silent: bool = False
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None
     params: Sequence[Param] = ()

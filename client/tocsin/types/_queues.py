@@ -36,7 +36,7 @@ class Queue:
         rate_limit: How fast runs are dispatched. None means no limit.
         etag: The log index of its last change, or 0 if nothing is stored. If not 0, `set_queue`
             fails when the queue has changed.
-        paused, pause_note, resume_time: Output only. Set by `pause_queue`.
+        paused, pause_note, resume_time, silent: Output only. Set by `pause_queue`.
         held_run_count: Output only. The number of leased runs.
         waiting_run_count: Output only. The number of runs that are waiting, for any reason.
         worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
@@ -53,6 +53,7 @@ class Queue:
     waiting_run_count: int = 0
     worker_count: int = 0
     resume_time: datetime | None = None
+    silent: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", QueueKind(self.kind))

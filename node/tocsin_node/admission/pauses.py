@@ -14,6 +14,8 @@ def pause_end_ms(
 ) -> int:
     """The request's `resume_time` in UTC milliseconds; 0 only if it has none."""
     if not request.HasField("resume_time"):
+        if request.silent:
+            faults.add("silent", "a silent pause needs an end; set resume_time")
         return 0
     return time_ms(request.resume_time, "resume_time", faults) or 1
 

@@ -214,6 +214,11 @@ class Event(Record, frozen=True):
     period: Annotated[Period | None, Since(6)] = None  # copied from the run
     upstream: Annotated[str, Since(6)] = ""  # copied from the run
     incident: Annotated[Incident | None, Since(7)] = None
+    failed_parts: Annotated[tuple[str, ...], Since(7)] = ()  # the first failed parts or hosts
+    failed_part_count: Annotated[int, Since(7)] = 0
+    failed_times_ms: Annotated[tuple[int, ...], Since(7)] = ()  # see rules/failed_times.py
+    failed_time_count: Annotated[int, Since(7)] = 0
+    needed_by: Annotated[tuple[str, ...], Since(7)] = ()
 
 
 class Dropped(Record, frozen=True):
@@ -901,6 +906,8 @@ class ScopeLimits(Record, frozen=True):
     level_time_ms: int = 0
     rate_interval_ms: int = SECOND_MS
     until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed
+    silent_until_ms: Annotated[int, Since(7)] = 0  # when its last silence ends or ended
+    resume_time_ms: Annotated[int, Since(7)] = 0  # when it was last resumed
 
 
 class Limits(Record, frozen=True):

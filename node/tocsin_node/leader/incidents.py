@@ -18,7 +18,7 @@ from collections.abc import Hashable, Iterator
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import INCIDENT_EVENTS, Job, ScopeKind, namespace_of
-from tocsin_node.core.rules import incidents
+from tocsin_node.core.rules import incidents, silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.loop import LeaderLoop
@@ -154,7 +154,9 @@ class Incidents(LeaderLoop):
         """Ends an open incident, or updates which conditions and namespaces it stands for."""
         first = parts[0]
         timer = first.subscription, first.incident.id
-        if any(state.moves.halts(part.namespace) for part in parts):
+        jobs = list(filter(None, map(state.job, first.incident.jobs)))
+        is_silent = jobs and all(silence.covers(state, job, now_ms) for job in jobs)
+        if is_silent or any(state.moves.halts(part.namespace) for part in parts):
             return None
         keys = dict.fromkeys(key for part in parts for key in part.keys)
         found = {key: audience.findings[key] for key in keys if key in audience.findings}

@@ -40,7 +40,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     idempotency_key,
 )
-from tocsin_node.core.rules import children
+from tocsin_node.core.rules import children, silence
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
@@ -91,6 +91,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     if (pause := state.pauses.get(stored.name)) is not None:
         proto.held = pause.hold_index > 0
         put_time(proto.resume_time, pause.until_ms or None)
+        proto.silent = silence.is_silent(state, stored.name)
     if not stored.paused:
         put_time(proto.next_fire_time, stored.next_time_ms)
     put_time(proto.create_time, stored.create_time_ms)
@@ -341,6 +342,12 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.error_kind = stored.error_kind
     proto.error_message = excerpt(stored.error_message, ERROR_CHARS_MAX)
     proto.failure_streak = stored.streak
+    proto.failed_parts.extend(stored.failed_parts)
+    proto.failed_part_count = stored.failed_part_count
+    for time_ms in stored.failed_times_ms:
+        put_time(proto.failed_times.add(), time_ms)
+    proto.failed_time_count = stored.failed_time_count
+    proto.needed_by.extend(stored.needed_by)
     proto.upstream = stored.upstream
     put_period(proto, stored.period)
     for each in stored.events:

@@ -122,11 +122,12 @@ class QueueService(ServiceBase):
         note = admission.note(request.note, "note", faults)
         until_ms = pause_end_ms(request, faults)
         body = (kind, name, note, until_ms) if until_ms else (kind, name, note)
-        key = self._key(context, "PauseQueue", request.request_id, faults, *body)
+        silent = ("silent",) if request.silent else ()
+        key = self._key(context, "PauseQueue", request.request_id, faults, *body, *silent)
         faults.refuse_if_any()
         if until_ms and self._repeated(key) is None:
             check_pause_end(until_ms, self._replica.clock.now_ms())
-        command = commands.PauseGate(key, kind, name, True, note, until_ms)
+        command = commands.PauseGate(key, kind, name, True, note, until_ms, request.silent)
         await self._execute(command, context)
         return queue_pb2.PauseQueueResponse(queue=await self._confirmed(kind, name, context))
 
@@ -354,6 +355,7 @@ def _queue(kind: ScopeKind, name: str, gate: ScopeLimits | None) -> queue_pb2.Qu
     proto.paused, proto.pause_note = gate.paused, gate.note
     if gate.until_ms:
         proto.resume_time.FromMilliseconds(gate.until_ms)
+        proto.silent = gate.silent_until_ms == gate.until_ms
     if gate.rate_runs:
         proto.rate_limit.runs = gate.rate_runs
         proto.rate_limit.burst = gate.burst

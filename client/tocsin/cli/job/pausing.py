@@ -11,7 +11,7 @@ from tocsin._display import covering
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli._values import until_option
+from tocsin.cli._values import check_silent, silent_option, until_option
 from tocsin.cli.job._summary import summary
 from tocsin.types import After, Job
 
@@ -28,11 +28,19 @@ _names = click.argument(
     help="Also keep waiting runs, retries and runs created by --after from starting.",
 )
 @until_option
+@silent_option
 @click.option("--note", default="", help="Reason for the pause, shown with the job.")
 @global_options
 @pass_settings
 def pause(
-    settings: Settings, /, *, names: Sequence[str], hold: bool, until: datetime | None, note: str
+    settings: Settings,
+    /,
+    *,
+    names: Sequence[str],
+    hold: bool,
+    until: datetime | None,
+    silent: bool,
+    note: str,
 ) -> None:
     """Pause the schedules of jobs, in the order given, stopping at the first error.
 
@@ -41,12 +49,13 @@ def pause(
     \b
     Examples:
       tocsin job pause hello --note 'ann: database upgrade'
-      tocsin job pause extract load --hold --until +2h
+      tocsin job pause extract load --hold --until +2h --silent
     """
+    check_silent(silent=silent, until=until)
     with settings.client() as client:
 
         def change(name: str) -> tuple[Job, list[str]]:
-            job = client.pause_job(name, note=note, hold=hold, until=until)
+            job = client.pause_job(name, note=note, hold=hold, until=until, silent=silent)
             return job, list(_after_pause(job))
 
         _change_each(settings, names, "paused", change)

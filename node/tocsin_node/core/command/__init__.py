@@ -52,6 +52,7 @@ from tocsin_node.core.command.cluster import (
     RemoveHost,
     ReportAlarms,
     ReportIncident,
+    SendWithheld,
     SetByteLimits,
     SetGate,
     UseSchema,
@@ -169,6 +170,7 @@ AnyCommand = (
     | RaiseOverdue
     | ReportAlarms
     | ReportIncident
+    | SendWithheld
     | UseSchema
     | SetByteLimits
     | BeginIncarnation

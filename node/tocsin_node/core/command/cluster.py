@@ -52,6 +52,7 @@ class PauseGate(Command, frozen=True, tag=17):
     note: str
     # For a pause: when it ends. For a resume: if not 0, resume only if the pause ends at this time.
     until_ms: Annotated[int, Since(6)] = 0
+    silent: Annotated[bool, Since(7)] = False
 
 
 class DeleteGate(Command, frozen=True, tag=18):
@@ -116,6 +117,14 @@ class ReportIncident(Command, frozen=True, tag=220):
     incident: Incident
     # Each affected namespace with its `OpenIncident.keys`. One without keys leaves the incident.
     parts: tuple[tuple[str, tuple[str, ...]], ...]
+
+
+class SendWithheld(Command, frozen=True, tag=230):
+    """Sends those of a job's events that a pause no longer holds back."""
+
+    schema: ClassVar[int] = 7
+
+    job: str  # empty for the cluster's alarms
 
 
 class JoinHost(Command, frozen=True, tag=107):

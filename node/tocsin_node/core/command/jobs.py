@@ -64,6 +64,7 @@ class PauseJob(Command, frozen=True, tag=5):
     plan: Plan
     hold: Annotated[bool, Since(6)] = False
     until_ms: Annotated[int, Since(6)] = 0
+    silent: Annotated[bool, Since(7)] = False
 
 
 class ResumeJob(Command, frozen=True, tag=6):

@@ -33,4 +33,5 @@ def run_ended(state: State, run: Run, streak: int) -> None:
         )
         holds.set_pause(state, job.name, hold=True)
         put_job(state, replace(job, paused=True, pause_note=note))
-        notifications.job_event(state, EventKind.AUTO_PAUSED, job, run.name, note)
+        event = notifications.job_event(state, EventKind.AUTO_PAUSED, job, run.name, note)
+        notifications.tell(state, event)

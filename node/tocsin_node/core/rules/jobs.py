@@ -49,6 +49,7 @@ from tocsin_node.core.rules import (
     occurrences,
     overdue,
     runs,
+    silence,
     zones,
 )
 from tocsin_node.core.store.history import begin_ledger, end_version
@@ -273,6 +274,7 @@ def pause_job(state: State, command: PauseJob) -> Result:
     job = occurrences.decide_all(state, job, command.decisions)
     job = replace(job, paused=True, pause_note=command.note)
     holds.set_pause(state, job.name, hold=command.hold, until_ms=command.until_ms)
+    silence.job_paused(state, job, silent_until_ms=command.until_ms if command.silent else 0)
     job = _begin_version(state, job, command.plan)
     checks.remember(state, command.request, command.name)
     return Applied(job)
@@ -292,6 +294,7 @@ def resume_job(state: State, command: ResumeJob) -> Result:
     if command.until_ms and (pause is None or pause.until_ms != command.until_ms):
         return checks.stale(job)
     state.pauses.pop(job.name, None)
+    silence.job_resumed(state, job)
     job = occurrences.decide_all(state, job, command.decisions)
     job = _begin_version(state, replace(job, paused=False, pause_note=""), command.plan)
     checks.remember(state, command.request, command.name)

@@ -24,7 +24,7 @@ from tocsin_node.core.model import (
     utc_text,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, silence
 from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.core.store.counters import LeaseCounter, key_name
 from tocsin_node.core.store.run_index import RunIndex
@@ -225,6 +225,12 @@ def pause_gate(state: State, command: PauseGate) -> Result:
         return Rejected(Reason.STALE_PLAN, f"the pause of {words(scope)} was changed concurrently")
     note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
     gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
+    if command.paused:
+        gate = silence.paused(
+            gate, state.time_ms, silent_until_ms=until_ms if command.silent else 0
+        )
+    elif state.schema >= 7:
+        gate = silence.resumed(gate, state.time_ms)
     state.put_gate(gate)
     checks.remember(state, command.request, command.name)
     return Applied(gate)

@@ -3,12 +3,13 @@
 A subscription is a job, and its runs are leased and retried like any others. Each is created in the
 log entry that causes the event, so a leader change can neither lose nor repeat it. Subscriptions
 raise no events themselves, so a failed notification cannot cause another. Events beyond a
-subscription's limit of waiting runs are dropped and counted.
+subscription's limit of waiting runs are dropped and counted. withheld.py keeps those that
+arise during a silent pause, or while the subscription is paused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -36,7 +37,16 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.relay import Relayed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import all_namespaces, capacity, children, needs, summaries
+from tocsin_node.core.rules import (
+    all_namespaces,
+    capacity,
+    children,
+    failed_times,
+    needs,
+    silence,
+    summaries,
+    withheld,
+)
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -50,6 +60,7 @@ ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 _CUT = "[...] "
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
 _OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
+_OF_DELAYS = frozenset({EventKind.ALERT_RAISED, EventKind.OVERDUE})
 _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
 
 
@@ -108,7 +119,7 @@ def run_ended(state: State, run: Run, streak: int) -> None:
 
 def alert_raised(state: State, job: Job) -> None:
     event = Event(EventKind.ALERT_RAISED, job.name, job.uid, "", state.index, state.time_ms)
-    _make(state, event)
+    tell(state, event)
 
 
 def alert_cleared(state: State, run: Run) -> None:
@@ -116,12 +127,10 @@ def alert_cleared(state: State, run: Run) -> None:
     _tell(state, EventKind.ALERT_CLEARED, run)
 
 
-def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -> None:
-    """Raises an event about a job, with `message` in place of the error of an attempt."""
-    if state.subscriptions:
-        when = state.index, state.time_ms
-        event = Event(kind, job.name, job.uid, run, *when, error_message=message)
-        _make(state, _about(state, event, state.runs.get(run)))
+def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -> Event:
+    """An event about a job, with `message` in place of the error of an attempt."""
+    event = Event(kind, job.name, job.uid, run, state.index, state.time_ms, error_message=message)
+    return _about(state, event, state.runs.get(run))
 
 
 def receives(notify: Notify, kind: EventKind) -> bool:
@@ -143,8 +152,7 @@ def report_alarms(state: State, command: ReportAlarms) -> Result:
     if not 0 < command.count < before.count:
         at = state.index, state.time_ms
         event = Event(kind, "", 0, "", *at, error_kind=command.kind, error_message=text)
-        for job, notify in _receivers(state, watchers, event):
-            _deliver(state, job, notify, event)
+        _tell_each(state, watchers, event, is_silent=False, is_repeat=before.count > 0)
     return Applied()
 
 
@@ -204,7 +212,11 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
         event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
-    _make(state, _about(state, event, run))
+    if kind is EventKind.RECOVERED:
+        event = failed_times.added_to(state, event)
+    elif kind is EventKind.DEAD_LETTER and (family := run.stage.family) and state.schema >= 7:
+        event = replace(event, failed_parts=family.failed_names, failed_part_count=family.failed)
+    tell(state, _about(state, event, run))
 
 
 def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> Event:
@@ -248,31 +260,58 @@ def _event_error(state: State, message: str) -> str:
 
 def watchers(state: State, job: str) -> list[str]:
     """The subscriptions that watch a job: by name, by its namespace, or with all namespaces."""
-    keys = job, namespace_of(job), ALL_WATCHERS
-    return [name for key in keys for name in state.subscriptions.get(key, ())]
+    return [name for key in watch_keys(job) for name in state.subscriptions.get(key, ())]
 
 
-def _make(state: State, event: Event) -> None:
-    """Makes a run of each subscription that wants the event."""
-    if _watched(state, event.job) is None:
+def watch_keys(job: str) -> tuple[str, ...]:
+    return job, namespace_of(job), ALL_WATCHERS
+
+
+def tell(state: State, event: Event) -> None:
+    """Sends an event about a job to each subscription that wants it, now or after a pause."""
+    if (job := _watched(state, event.job)) is None or not (names := watchers(state, job.name)):
         return
-    names = watchers(state, event.job)
-    for job, notify in _receivers(state, names, event):
-        if not notify.after_failures or event.kind not in _OF_STREAKS:
-            _deliver(state, job, notify, event)
-        elif _streak_is_news(state, job, notify, event) and _deliver(state, job, notify, event):
-            known = {_identity(state.subscription(name)) for name in names}
-            reported = filter(known.__contains__, state.reported.get(event.job, ()))
-            state.reported[event.job] = (*reported, _identity(job))
+    silences = silence.excuses_delay if event.kind in _OF_DELAYS else silence.covers
+    is_repeat = event.kind is EventKind.DEAD_LETTER and state.failing.get(job.name, 0) < state.index
+    _tell_each(
+        state, names, event, is_silent=silences(state, job, state.time_ms), is_repeat=is_repeat
+    )
 
 
-def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tuple[Job, Notify]]:
+def _tell_each(
+    state: State, names: Iterable[str], event: Event, *, is_silent: bool, is_repeat: bool
+) -> None:
+    """Sends or withholds an event. `is_repeat`: an earlier event reported the same problem."""
+    backlog, kinds = withheld.Backlog(state, event.job), withheld.related(event.kind)
     for name in sorted(names):
         job = state.subscription(name)
-        notify = job.template.notify
-        assert notify is not None, f"{name} is among the subscriptions and is none"
-        if receives(notify, event.kind) and not job.paused and _is_here(state, name):
-            yield job, notify
+        notify = _notify(job)
+        if not (any(receives(notify, kind) for kind in kinds) and _is_here(state, name)):
+            continue
+        is_news, has_heard = True, is_repeat
+        if notify.after_failures and event.kind in _OF_STREAKS:
+            is_news = _streak_is_news(state, job, notify, event)
+            # A subscription that takes `dead_letter` gets only one, so it has not heard of this.
+            has_heard = event.kind not in notify.events and event.streak > notify.after_failures
+        if backlog.passes(job, event, is_silent=is_silent, is_news=is_news, has_heard=has_heard):
+            send(state, job, event)
+    backlog.store()
+
+
+def send(state: State, subscription: Job, event: Event) -> None:
+    """Delivers an event that nothing holds back, if the subscription takes its kind."""
+    notify = _notify(subscription)
+    if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
+        return
+    if notify.after_failures and event.kind is EventKind.DEAD_LETTER:
+        known = {_identity(state.subscription(name)) for name in watchers(state, event.job)}
+        reported = filter(known.__contains__, state.reported.get(event.job, ()))
+        state.reported[event.job] = (*reported, _identity(subscription))
+
+
+def _notify(subscription: Job) -> Notify:
+    assert subscription.template.notify is not None, f"{subscription.name} is no subscription"
+    return subscription.template.notify
 
 
 def _is_here(state: State, name: str) -> bool:

@@ -4,14 +4,28 @@
 have one record per job, for the job's oldest skipped occurrence. Occurrences that are skipped while
 that record exists get no event of their own. The leader proposes `RaiseOverdue` when a record's
 time has passed.
+
+From schema 7, the backlog of a pause raises one event; see `_is_reported`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
 from tocsin_node.core.command import RaiseOverdue
-from tocsin_node.core.model import EventKind, FinishDeadline, Job, Run, RunState, utc_text
+from tocsin_node.core.model import (
+    Cause,
+    Event,
+    EventKind,
+    FinishDeadline,
+    Job,
+    Run,
+    RunState,
+    utc_text,
+)
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, notifications
+from tocsin_node.core.rules import checks, notifications, silence
 from tocsin_node.core.store.state import State
 
 _SKIPPED_BY = {
@@ -19,23 +33,33 @@ _SKIPPED_BY = {
     "misfire": "it was noticed too late",
     "deadline": "its start deadline passed",
 }
+_WATCHED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.TRIGGER, Cause.AFTER})
+_SEARCHED_MAX = 1_000  # how many of a job's oldest unfinished runs are searched for a late one
 
 
 def watch(state: State, run: Run) -> None:
     """Sets the deadline of a new run of a job with `finish_within`."""
+    times = state.pause_times.get(run.job)
+    state.put_deadline(_deadline(run, 0 if times is None else times.resume_time_ms))
+
+
+def _deadline(run: Run, resumed_ms: int) -> FinishDeadline:
+    """An occurrence that came due while its job was paused counts from the resume."""
     from_ms = run.due_time_ms if run.covers_from_ms is None else run.covers_from_ms
-    state.put_deadline(
-        FinishDeadline(run.name, run.job, from_ms, from_ms + run.template.finish_within_ms)
-    )
+    until_ms = max(from_ms, resumed_ms) + run.template.finish_within_ms
+    return FinishDeadline(run.name, run.job, from_ms, until_ms)
 
 
 def skipped(state: State, job: Job, from_ms: int, reason: str) -> None:
     """Sets the finish deadline of a skipped occurrence, if its reason is in `_SKIPPED_BY`.
 
-    Other reasons, such as a pause, are intentional and raise no event.
+    Other reasons, such as a pause, are intentional and raise no event. Nor does an occurrence that
+    is skipped because of a silent pause.
     """
     within_ms = job.template.finish_within_ms
-    if within_ms and reason in _SKIPPED_BY and job.name not in state.deadlines:
+    if not within_ms or reason not in _SKIPPED_BY or job.name in state.deadlines:
+        return
+    if not silence.excuses_skip(state, job, from_ms):
         state.put_deadline(FinishDeadline(job.name, job.name, from_ms, from_ms + within_ms, reason))
 
 
@@ -72,6 +96,55 @@ def _raise(state: State, deadline: FinishDeadline) -> str | None:
     job = state.job(deadline.job)
     if job is None or not job.template.finish_within_ms:
         return None
+    if state.schema >= 7 and _is_reported(state, job, deadline):
+        return None
+    event = _event(state, job, deadline)
+    notifications.tell(state, event)
+    return event.error_message
+
+
+def _is_reported(state: State, job: Job, deadline: FinishDeadline) -> bool:
+    """Whether another overdue run, which a pause delayed, reports the job's backlog.
+
+    A run that ends late also leaves the event to one whose deadline is about to be raised.
+    """
+    if not (resumed_ms := silence.resume_time_ms(state, job)):
+        return False
+    has_ended = not deadline.skipped and checks.ended(state.runs[deadline.name])
+    for run in _unfinished(state, job):
+        if run.create_time_ms > resumed_ms:
+            break
+        own = state.deadlines.get(run.name)
+        is_late = own is None or (has_ended and own.until_ms < state.time_ms)
+        if is_late and run.name != deadline.name:
+            return True
+    return False
+
+
+def oldest_late(state: State, job: Job) -> Run | None:
+    """The job's oldest unfinished run whose deadline has been raised."""
+    return next((run for run in _unfinished(state, job) if run.name not in state.deadlines), None)
+
+
+def _unfinished(state: State, job: Job) -> Iterator[Run]:
+    """The unfinished runs that have or had a deadline, oldest first."""
+    if (own := state.run_indexes.get(job.name)) is None or not job.template.finish_within_ms:
+        return
+    for name in islice(own.runs, len(own.done) + len(own.failed) + _SEARCHED_MAX):
+        run = state.runs[name]
+        is_watched = run.template.finish_within_ms and run.cause in _WATCHED_CAUSES
+        if is_watched and not (run.stage.hand_retry_count or checks.ended(run)):
+            yield run
+
+
+def event_of(state: State, job: Job, run: Run) -> Event:
+    """A new event for a run that `oldest_late` found."""
+    times = state.pause_times.get(job.name)
+    resumed_ms = 0 if times is None else min(times.resume_time_ms, run.create_time_ms)
+    return _event(state, job, _deadline(run, resumed_ms))
+
+
+def _event(state: State, job: Job, deadline: FinishDeadline) -> Event:
     by = utc_text(deadline.until_ms)
     if deadline.skipped:
         name, why = "", _SKIPPED_BY[deadline.skipped]
@@ -80,8 +153,7 @@ def _raise(state: State, deadline: FinishDeadline) -> str | None:
     else:
         run = state.runs[deadline.name]
         name, text = run.name, f"run {run.name} had to finish by {by}, but {_progress(run)}"
-    notifications.job_event(state, EventKind.OVERDUE, job, name, text)
-    return text
+    return notifications.job_event(state, EventKind.OVERDUE, job, name, text)
 
 
 def _progress(run: Run) -> str:

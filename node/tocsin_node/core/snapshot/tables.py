@@ -33,6 +33,7 @@ from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
 from tocsin_node.core.relay import Position, Relayed
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
+from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.jobs import put_copy
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.runs import ENTER, shelve_runs
@@ -333,5 +334,17 @@ TABLES = (
         OpenIncident,
         lambda state: state.incidents.rows(),
         lambda state, part: state.incidents.put(part),
+    ),
+    Table(
+        "pause_times",
+        PauseTimes,
+        lambda state: state.pause_times.values(),
+        lambda state, times: state.pause_times.update({times.job: times}),
+    ),
+    Table(
+        "withheld",
+        tuple[str, tuple[Withheld, ...]],
+        lambda state: state.withheld.items(),
+        lambda state, row: state.withheld.update([row]),
     ),
 )

@@ -100,6 +100,8 @@ def drop_job(state: State, name: str) -> None:
     state.failing.pop(name, None)
     state.streaks.pop(name, None)
     state.reported.pop(name, None)
+    state.pause_times.pop(name, None)
+    state.withheld.pop(name, None)
     state.retention.results.pop(name, None)
     state.dropped_events.pop(name, None)
     state.changed_jobs[name], state.has_edits = None, True

@@ -101,6 +101,21 @@ class ResultReader:
         return _inferred(state, self._job, time_ms)
 
 
+def failed_times(state: State, name: str) -> list[int]:
+    """The nominal times of a job whose last run to end failed, oldest first.
+
+    A run that covers several times is listed once. Times that the ledger has dropped are left out.
+    """
+    runs = map(state.runs.__getitem__, state.failed.get(name, ()))
+    own = (run for run in runs if run.cause is not Cause.CHILD and not _is_again(run))
+    results = {run.nominal_time_ms: run.state for run in own}
+    if (stored := state.retention.results.get(name)) is not None:
+        results.update(stored.results().items())
+    floor_ms = state.ledger[name].floor_ms
+    failed = (time_ms for time_ms, result in results.items() if result is RunState.FAILED)
+    return sorted(time_ms for time_ms in failed if time_ms is not None and time_ms > floor_ms)
+
+
 def _inferred(state: State, job: Job, time_ms: int) -> RunState | None:
     """The result of a time that ran, and that has neither a run nor a stored result."""
     return RunState.SUCCEEDED if state.schema >= 6 and time_ms > _floor_ms(state, job) else None

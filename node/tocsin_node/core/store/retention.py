@@ -46,6 +46,10 @@ class Results(Record, frozen=True):
     def times(self) -> list[int]:
         return [value >> 2 for value in struct.unpack(f">{self.count}q", self.packed)]
 
+    def results(self) -> dict[int, RunState]:
+        values = struct.unpack(f">{self.count}q", self.packed)
+        return {value >> 2: _STATES[value & 3] for value in values}
+
     def with_result(self, time_ms: int, result: RunState | None) -> Results:
         """Returns a copy with one time's result set, or removed if `result` is None.
 

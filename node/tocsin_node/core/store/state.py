@@ -39,6 +39,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.shares import Holdings
+from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
 from tocsin_node.core.store.children import Families, Roster
@@ -159,6 +160,7 @@ class State:
         "moves",
         "namespace_leases",
         "needed_by",
+        "pause_times",
         "pauses",
         "pending",
         "queue_leases",
@@ -190,6 +192,7 @@ class State:
         "waiting",
         "wide",
         "wide_active",
+        "withheld",
         "zone_rules",
         "zones",
     )
@@ -223,6 +226,9 @@ class State:
         self.relay = Relay()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
+        self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/silence.py
+        # By job, or "" for alarms, the events that a pause holds back; see rules/withheld.py.
+        self.withheld: dict[str, tuple[Withheld, ...]] = {}
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version

@@ -51,6 +51,7 @@ SECTIONS = {
     "namespaces": COPIED,
     "old_workers": LOCAL,
     "ownership": LOCAL,
+    "pause_times": MOVED,
     "pauses": MOVED,
     "principals": COPIED,
     "relay_copies": COPIED,
@@ -83,6 +84,7 @@ SECTIONS = {
     "transfers": LOCAL,
     "versions": MOVED,
     "wide": MOVED,
+    "withheld": MOVED,  # except for alarms
     "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
     "zones": MOVED,  # home's are also copied
 }
@@ -158,6 +160,7 @@ FIELDS = {
     "moves.history": LOCAL,
     "namespace_leases": DERIVED,
     "needed_by": DERIVED,
+    "pause_times": MOVED,
     "pauses": MOVED,
     "pending": DERIVED,
     "queue_leases": DERIVED,
@@ -216,6 +219,7 @@ FIELDS = {
     "waiting": DERIVED,
     "wide": MOVED,
     "wide_active": DERIVED,
+    "withheld": MOVED,
     "zone_rules": MOVED,
     "zones": MOVED,
 }

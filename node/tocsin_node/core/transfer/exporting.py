@@ -79,6 +79,8 @@ _OF_JOBS = (
     "ledger",
     "results",
     "pauses",
+    "pause_times",
+    "withheld",
     "runs",
     "streaks",
     "dropped_events",
@@ -236,11 +238,12 @@ class _Reader:
         for section, record in (
             ("results", _results(state, job)),
             ("pauses", state.pauses.get(name)),
+            ("pause_times", state.pause_times.get(name)),
             ("dropped_events", state.dropped_events.get(name)),
         ):
             if record is not None:
                 rows[section].append(record)
-        for section in "failing", "streaks", "reported":
+        for section in "failing", "streaks", "reported", "withheld":
             if (value := getattr(state, section).get(name)) is not None:
                 rows[section].append((name, value))
 

@@ -231,6 +231,7 @@ INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
     **dict.fromkeys(("gates", "halts", "incidents"), _plain),
+    **dict.fromkeys(("pause_times", "withheld"), _plain),
     "evicted": _evicted,
     "failing": _while_subscribed,
     "reported": _while_subscribed,

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKind, namespace_of
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules import notifications, silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.ready import Key as Route
@@ -223,13 +223,18 @@ class FindingScan:
         if not audiences:
             return
         for key, stall, is_blocking, is_hidden in self._conditions(job, self._diagnosis(viewer)):
-            is_quiet = is_hidden
+            is_quiet = is_hidden or self._is_silenced(job, stall)
             for audience in audiences:
                 has_own_event = stall.kind is kinds.AUTO_PAUSED and notifications.receives(
                     audience.notify, EventKind.AUTO_PAUSED
                 )
                 is_muted = is_quiet or has_own_event
                 audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
+
+    def _is_silenced(self, job: Job, stall: Stall) -> bool:
+        root = self._state.job(stall.subject) if stall.kind.about_job else None
+        jobs: Iterable[Job] = filter(None, (job, root))
+        return any(silence.covers(self._state, each, self._now_ms) for each in jobs)
 
     def _conditions(self, job: Job, diagnosis: Diagnosis) -> Iterator[_Condition]:
         is_idle = not (job.paused or job.finished)

@@ -19,7 +19,7 @@ from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
-from tocsin_node.core.rules import all_namespaces, checks, dependants
+from tocsin_node.core.rules import all_namespaces, checks, dependants, silence
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
@@ -300,7 +300,10 @@ class JobWrites(ServiceBase):
         note = admission.note(request.note, "note", faults)
         until_ms = pause_end_ms(request, faults)
         options = (request.hold, until_ms) if request.hold or until_ms else ()
-        key = self._key(context, "PauseJob", request.request_id, faults, name, note, *options)
+        silent = ("silent",) if request.silent else ()
+        key = self._key(
+            context, "PauseJob", request.request_id, faults, name, note, *options, *silent
+        )
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
@@ -310,18 +313,20 @@ class JobWrites(ServiceBase):
                 return Known(job)
             check_pause_end(until_ms, self._replica.clock.now_ms())
             seen = job.uid, job.version, job.mark_time_ms
+            wanted = request.hold, until_ms, request.silent
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
                 settled = planner.settle(halts.with_grace(state, job, now_ms), now_ms, calendars)
-                return commands.PauseJob(key, name, *seen, note, *settled, request.hold, until_ms)
+                return commands.PauseJob(key, name, *seen, note, *settled, *wanted)
             pause, kept = state.pauses.get(name) or Pause(name), note or job.pause_note
             adds_hold = request.hold and not pause.hold_index
-            if (kept, until_ms) == (job.pause_note, pause.until_ms) and not adds_hold:
+            stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
+            if (kept, until_ms, request.silent) == stored and not adds_hold:
                 return Known(job)
             # Keep the mark: occurrences during the pause are decided when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-            return commands.PauseJob(key, name, *seen, kept, (), plan, request.hold, until_ms)
+            return commands.PauseJob(key, name, *seen, kept, (), plan, *wanted)
 
         job = await self._change(decide, context, name=name)
         shown = self._shown(job, name)

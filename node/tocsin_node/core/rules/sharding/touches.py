@@ -80,6 +80,7 @@ NAMES: dict[type, _Names] = {
     c.BeginRepair: lambda state, command: [*(part.job for part in command.jobs), *command.runs],
     c.CancelBackfills: lambda state, command: [command.name, *command.downstream],
     c.ApplyJobs: _batch,
+    c.SendWithheld: lambda state, command: [command.job] if command.job else (),
     c.ReportIncident: lambda state, command: [namespace for namespace, _ in command.parts],
     # These concern the shard as a whole.
     **_rows(

@@ -1,0 +1,69 @@
+"""Adds to a `recovered` event the job's failed times that are still open, and who needs them.
+
+A rule cannot evaluate schedules, so the windows of needs are derived from the times in the ledger
+and in stored runs. planning/needs.py has the exact answer.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, namespace_of
+from tocsin_node.core.rules import needs
+from tocsin_node.core.store.results import failed_times
+from tocsin_node.core.store.state import State
+
+LISTED_MAX = 10  # times, and jobs
+
+
+def added_to(state: State, event: Event) -> Event:
+    """Names only jobs of the event's namespace, because a subscriber may not see others."""
+    if state.schema < 7 or not (times := failed_times(state, event.job)):
+        return event
+    namespace = namespace_of(event.job)
+    blocked = (
+        name
+        for name in sorted(state.needed_by.get(event.job, ()))
+        if namespace_of(name) == namespace
+        and any(
+            bisect_right(times, after_ms) < bisect_right(times, until_ms)
+            for after_ms, until_ms in _open_windows(state, state.jobs[name], event.job)
+        )
+    )
+    return replace(
+        event,
+        failed_times_ms=tuple(times[-LISTED_MAX:]),
+        failed_time_count=len(times),
+        needed_by=tuple(islice(blocked, LISTED_MAX)),
+    )
+
+
+def _open_windows(state: State, job: Job, upstream: str) -> Iterator[tuple[int, int]]:
+    """The intervals (after, until] of upstream times that waiting or future runs of a job need."""
+    need = next(each for each in job.template.needs if each.job == upstream)
+    waiting = list(needs.waiting_runs(state, job.name))
+    if need.only_last:
+        times = _known_times(state, upstream) if waiting else []
+        for run in waiting:
+            until_ms = (run.covers_to_ms or 0) + need.offset_ms
+            if at := bisect_right(times, until_ms + need.same_day * needs.slack_ms(need)):
+                yield times[at - 1] - 1, times[at - 1]
+        return
+    times = sorted([job.create_time_ms, *_known_times(state, job.name)])
+    if not job.finished:
+        yield times[-1] + need.offset_ms, state.time_ms
+    for run in waiting:
+        if at := bisect_left(times, run.covers_from_ms or 0):
+            after_ms = run.stage.released_to_ms or times[at - 1]
+            yield after_ms + need.offset_ms, (run.covers_to_ms or 0) + need.offset_ms
+
+
+def _known_times(state: State, job: str) -> list[int]:
+    """The last nominal time of each of a job's ledger ranges and stored runs, sorted."""
+    runs = map(state.runs.__getitem__, state.runs_by_job.get(job, ()))
+    times = [run.covers_to_ms or 0 for run in runs if run.cause in SCHEDULED_CAUSES]
+    return sorted(times + [kept.to_ms for kept in state.ledger[job].ranges])

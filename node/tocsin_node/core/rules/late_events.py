@@ -1,0 +1,94 @@
+"""Sends the events that withheld.py kept, once their subscription and job are no longer paused.
+
+The start of a problem is sent only if the problem remains. An event waits while its subscription
+has no room, so a large backlog is delayed and never dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import SendWithheld
+from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, RunState
+from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules import notifications, overdue, silence, withheld
+from tocsin_node.core.silence import Recipient
+from tocsin_node.core.store.state import State
+
+
+def send(state: State, command: SendWithheld) -> Result:
+    backlog, is_changed = withheld.Backlog(state, command.job), False
+    for event, recipient in backlog.items():
+        subscription = _subscription(state, event, recipient)
+        if not _is_ready(state, event, subscription, state.time_ms):
+            continue
+        backlog.remove(event, recipient)
+        is_changed = True
+        if subscription is not None and (current := _current(state, event)) is not None:
+            notifications.send(state, subscription, current)
+    backlog.store()
+    return Applied(repeated=not is_changed)
+
+
+def ready_count(state: State, job: str, now_ms: int) -> int:
+    """How many of the events kept for a job `send` would now send or discard."""
+    return sum(
+        _is_ready(state, record.event, _subscription(state, record.event, each), now_ms)
+        for record in state.withheld.get(job, ())
+        for each in record.recipients
+    )
+
+
+def _subscription(state: State, event: Event, recipient: Recipient) -> Job | None:
+    """The recipient; None if it was deleted, or no longer watches what the event is about."""
+    keys = notifications.watch_keys(event.job) if event.job else (ALARM_WATCHERS,)
+    if not any(recipient.name in state.subscriptions.get(key, ()) for key in keys):
+        return None
+    found = state.subscription(recipient.name)
+    return found if found.uid == recipient.uid else None
+
+
+def _is_ready(state: State, event: Event, subscription: Job | None, now_ms: int) -> bool:
+    if subscription is None:
+        return True
+    if not notifications.can_take(state, subscription, event):
+        return False
+    if state.moves.halts(subscription.name):
+        return False
+    job = state.job(event.job)
+    return (
+        job is None or event.kind in withheld.ENDS or not silence.excuses_delay(state, job, now_ms)
+    )
+
+
+def _current(state: State, event: Event) -> Event | None:
+    """The event to send in place of one that was kept; None if its problem is over."""
+    if event.kind in withheld.ENDS:
+        return event
+    if event.kind is EventKind.ALARM_RAISED:
+        alarm = state.alarms.get(event.error_kind)
+        return None if alarm is None else replace(event, error_message=alarm.text)
+    if (job := state.job(event.job)) is None:
+        return None
+    if event.kind is EventKind.OVERDUE:
+        return next(_overdue(state, job, event), None)
+    remains = {
+        EventKind.DEAD_LETTER: job.name in state.failing,
+        EventKind.ALERT_RAISED: job.name in state.alerts.raised,
+        EventKind.AUTO_PAUSED: job.paused and job.pause_note == event.error_message,
+    }
+    return event if remains[event.kind] else None
+
+
+def _overdue(state: State, job: Job, event: Event) -> Iterator[Event]:
+    """The job's oldest overdue run, and a skipped occurrence that no success has followed."""
+    if (run := overdue.oldest_late(state, job)) is not None:
+        yield overdue.event_of(state, job, run)
+    if not event.run:
+        runs = map(state.runs.__getitem__, state.runs_by_job.get(job.name, ()))
+        skipped_ms = event.time_ms - job.template.finish_within_ms
+        ends = (run.end_time_ms or 0 for run in runs if run.state is RunState.SUCCEEDED)
+        if max(ends, default=0) < skipped_ms:
+            yield event
