@@ -160,6 +160,12 @@ class ControlPlane:
     def pods(self, namespace=NAMESPACE):
         return self.call("GET", collection("Pod", namespace))["items"]
 
+    def evict(self, pod):
+        """What `kubectl drain` does to each pod."""
+        named = {key: pod["metadata"][key] for key in ("name", "namespace")}
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": named}
+        self.call("POST", f"{path_of(pod)}/eviction", eviction)
+
     def clear(self, namespace=NAMESPACE):
         jobs = collection("Job", namespace, "batch/v1")
         self.call("DELETE", jobs, {"propagationPolicy": "Background"})

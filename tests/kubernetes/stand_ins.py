@@ -153,6 +153,7 @@ class Network(_Server):
         self.refused = 0
         self.answered = []  # method and status
         self.watches = []
+        self.events = []  # the lines that watches have delivered
         self.lock = threading.Lock()
         super().__init__(_Forward)
         self.url = f"http://127.0.0.1:{self.server_port}"
@@ -190,6 +191,7 @@ class _Forward(_Handler):
                             if is_watch and self not in network.watches:
                                 return
                             self.chunk(line)
+                            network.events += [line] * is_watch
                     self.chunk(b"")
 
     do_GET = do_POST = do_PATCH = do_DELETE = forward  # noqa: N815

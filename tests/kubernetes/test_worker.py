@@ -1,13 +1,11 @@
 """The Kubernetes worker on a real control plane, with the role and namespace from deploy/."""
 
-import concurrent.futures
 import json
 import re
-import uuid
-from datetime import UTC, datetime
 
 import pytest
 
+from tests.kubernetes.attempts import MAIN, nothing_is_left
 from tests.kubernetes.control_plane import (
     JOBS,
     NAMESPACE,
@@ -17,76 +15,10 @@ from tests.kubernetes.control_plane import (
     until,
 )
 from tests.kubernetes.stand_ins import container, name_of
-from tests.support.cluster import running
 from tocsin import Client
-from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, Cancelled, Draining, LeaseLost, TimedOut
-from tocsin.workers.kubernetes import Options, Runner, _attempt, connect
+from tocsin.workers.kubernetes import _attempt
 from tocsin.workers.shell_environment import attempt_variables
-
-MAIN = {"name": "main", "image": "report:1"}
-
-
-class Attempt(Control):
-    """An attempt of the handler on a thread."""
-
-    def __init__(self, runner, key, token, spec):
-        super().__init__()
-        self.text = ""
-        self.context = Context(
-            run="billing/Report_1/r$(HOME)",
-            job="billing/Report_1",
-            attempt=1,
-            max_attempts=3,
-            nominal_time=datetime(2027, 1, 1, tzinfo=UTC),
-            due_time=None,
-            covers_from=None,
-            covers_to=None,
-            covers_count=1,
-            fencing_token=token,
-            idempotency_key=key,
-            deadline=datetime.now(UTC),
-            control=self,
-        )
-        payload = json.dumps({"spec": {"containers": [MAIN], **spec}}).encode()
-        pool = concurrent.futures.ThreadPoolExecutor(1)
-        self.future = pool.submit(runner.run, self.context, payload)
-        pool.shutdown(wait=False)
-
-    def log(self, data, *, in_report=False):
-        self.text += data.decode()
-
-    def result(self):
-        return self.future.result(PATIENCE_S)
-
-    def error(self):
-        return self.future.exception(PATIENCE_S)
-
-
-@pytest.fixture
-def attempt(plane, network, monkeypatch):
-    """Starts attempts of one run. Only a watch or a timeout wakes them."""
-    monkeypatch.setattr(_attempt, "LOOK_S", 3600)
-    key, runners, attempts = str(uuid.uuid4()), [], []
-
-    def start(token=10, spec=None, *, direct=False, **options):
-        path = plane.kubeconfig("worker", plane.worker_token, None if direct else network.url)
-        options = {"service_account": "tocsin-job", "orphan_timeout": 86_400} | options
-        runners.append(Runner(connect(NAMESPACE, kubeconfig=path), Options(**options)))
-        attempts.append(Attempt(runners[-1], key, token, spec or {}))
-        return attempts[-1]
-
-    yield start
-    for each in attempts:
-        each.stop(LeaseLost("the test has ended"))
-        each.error()
-    for runner in runners:
-        runner.close()
-    plane.clear()
-
-
-def nothing_is_left(plane):
-    return until(lambda: not plane.jobs() and not plane.pods())
 
 
 def test_a_pod_gets_the_variables_and_its_log_is_streamed(plane, kubelet, attempt):
@@ -170,8 +102,7 @@ def test_a_pod_that_vanished_during_an_outage_has_its_error_kind(
     pod = kubelet.start()
     network.is_down = True
     if kind == "evicted":
-        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": pod["metadata"]}
-        plane.call("POST", f"{PODS}/{name_of(pod)}/eviction", eviction)
+        plane.evict(pod)
     else:
         plane.call("DELETE", f"{PODS}/{name_of(pod)}")
     kubelet.terminate(pod)
@@ -317,12 +248,6 @@ def test_the_role_allows_nothing_else(plane):
         ("PATCH", f"/api/v1/namespaces/{NAMESPACE}"),
     ]:
         assert plane.request(method, path, {}, plane.worker_token)[0] == 403, path
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("tocsin"), 1) as cluster:
-        yield cluster
 
 
 def test_a_worker_without_access_does_not_start(plane, cluster):

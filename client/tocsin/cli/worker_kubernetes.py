@@ -5,14 +5,18 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._values import DURATION
 from tocsin.cli._worker_options import check_target, start_logging, worker_options
+
+if TYPE_CHECKING:
+    from tocsin.workers.kubernetes_queues import Placement
 
 TIMEOUT_MAX_S = 86_400
 
@@ -33,7 +37,6 @@ def _seconds(context: click.Context, option: click.Parameter, value: Any) -> flo
 @worker_options("default", "Maximum concurrent pods.")
 @click.option(
     "--kube-namespace",
-    required=True,
     metavar="NAME",
     callback=_name,
     help="Create all Jobs in this Kubernetes namespace.",
@@ -45,6 +48,13 @@ def _seconds(context: click.Context, option: click.Parameter, value: Any) -> flo
     metavar="NAME",
     callback=_name,
     help="Run all pods as this service account.",
+)
+@click.option(
+    "--queue-map",
+    type=READABLE_FILE,
+    metavar="FILE",
+    help="Instead of those two options, serve the queues in this file, each with its own namespace "
+    "and service account.",
 )
 @click.option("--in-cluster", is_flag=True, help="Connect with the credentials of this pod.")
 @click.option("--kubeconfig", type=READABLE_FILE, metavar="FILE", help="Connect with this file.")
@@ -78,12 +88,14 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
     \b
     Examples:
       tocsin worker kubernetes --in-cluster --kube-namespace tocsin-jobs
+      tocsin worker kubernetes --in-cluster --queue-map queues.yaml
       tocsin worker kubernetes --kubeconfig ~/.kube/config --kube-namespace billing --queue billing
     """
     if options["in_cluster"] == (options["kubeconfig"] is not None):
         raise click.UsageError("give either --in-cluster or --kubeconfig FILE")
     if options["in_cluster"] and options["kube_context"]:
         raise click.UsageError("--kube-context needs --kubeconfig")
+    placements = _placements(options)
     if importlib.util.find_spec("kubernetes") is None:
         raise click.ClickException(
             "the Kubernetes client is not installed: pip install 'tocsin[kubernetes]'"
@@ -92,18 +104,38 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
 
     start_logging()
     check_target(settings)
-    api = pods.connect(
-        options["kube_namespace"],
-        kubeconfig=options["kubeconfig"],
-        context=options["kube_context"],
-        slots=options["slots"],
-    )
-    api.check_access()
-    fixed = {key: options[key] for key in ("service_account", "start_timeout", "orphan_timeout")}
-    with contextlib.closing(pods.Runner(api, pods.Options(**fixed))) as runner:
-        pods.create_kubernetes_worker(
+    connection = pods.Connection(options["kubeconfig"], options["kube_context"], options["slots"])
+    placements = pods.accessible(connection, placements)
+    timeouts = pods.Options(**{key: options[key] for key in ("start_timeout", "orphan_timeout")})
+    with contextlib.closing(pods.QueueRunner(connection, placements, timeouts)) as runner:
+        worker = pods.create_kubernetes_worker(
             settings.target,
             runner,
+            queues=list(placements),
             credentials=settings.credentials,
-            **{key: options[key] for key in ("queues", "slots", "worker_id")},
-        ).run()
+            **{key: options[key] for key in ("slots", "worker_id")},
+        )
+        api = pods.Api(connection, placements[worker.queues[0]].namespace)
+        with pods.stopping_if_refused(api, worker.abort):
+            worker.run()
+
+
+def _placements(options: dict[str, Any]) -> dict[str, Placement]:
+    """The queues to serve."""
+    from tocsin.workers import kubernetes_queues  # noqa: PLC0415 - keeps other commands quick
+
+    def is_given(option: str) -> bool:
+        return click.get_current_context().get_parameter_source(option) != ParameterSource.DEFAULT
+
+    if (options["queue_map"] is None) == (options["kube_namespace"] is None):
+        raise click.UsageError("give either --kube-namespace NAME or --queue-map FILE")
+    if options["queue_map"] is None:
+        fixed = kubernetes_queues.Placement(options["kube_namespace"], options["service_account"])
+        return dict.fromkeys(options["queues"], fixed)
+    if is_given("service_account"):
+        raise click.UsageError("--service-account cannot be used with --queue-map; set it there")
+    placements = kubernetes_queues.read_queue_map(options["queue_map"])
+    queues = options["queues"] if is_given("queues") else placements
+    if unmapped := [queue for queue in queues if queue not in placements]:
+        raise click.UsageError(f"--queue {unmapped[0]} is not in {options['queue_map']}")
+    return {queue: placements[queue] for queue in queues}

@@ -7,8 +7,9 @@ import threading
 import time
 
 from tocsin.worker._output import Output
-from tocsin.workers.kubernetes._api import Api, KubernetesError, Stream
-from tocsin.workers.kubernetes._status import containers
+from tocsin.workers.kubernetes._api import Api, Stream
+from tocsin.workers.kubernetes._connection import KubernetesError
+from tocsin.workers.kubernetes._status import containers, may_restart
 from tocsin.workers.kubernetes_payload import Object
 
 RETRY_S = 1.0
@@ -42,13 +43,14 @@ class PodLog:
         several = len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
         for container in containers(pod):
             key, state = (pod["metadata"]["name"], container["name"]), container.get("state", {})
+            has_ended = "terminated" in state and not may_restart(pod, container["name"])
             if key not in self._followers and ("running" in state or "terminated" in state):
                 prefix = f"[{container['name']}] ".encode() if several else b""
                 self._followers[key] = _Follower(self._api, self, *key, prefix)
-                if "terminated" in state:
+                if has_ended:
                     self._followers[key].ended.set()
                 self._followers[key].start()
-            elif "terminated" in state:
+            elif has_ended:
                 self._followers[key].ended.set()
 
     def finish(self, within: float = FINISH_S) -> None:

@@ -14,6 +14,12 @@ from tocsin.workers.shell_environment import attempt_variables
 RUN_LABEL = "tocsin/run-id"
 TOKEN_LABEL = "tocsin/fencing-token"  # noqa: S105 - the name of a label
 KEEP_FINISHED_S = 3600  # for the next attempt to find, if the worker died
+# The Job has the pod's labels and no owner. If Argo CD tracks its resources by one of those labels,
+# it takes the Job for a leftover of the application.
+_NOT_PRUNED = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+}
 
 
 def run_id(context: Context) -> str:
@@ -32,8 +38,8 @@ def build_job(context: Context, template: Object, service_account: str, deadline
     for key in ("serviceAccountName", "serviceAccount"):
         if (wanted := spec.pop(key, None)) and wanted != service_account:
             raise AttemptFailed(
-                f"this worker runs pods as {service_account}, not {wanted}: remove {key}, or use "
-                f"the queue of a worker with --service-account {wanted}",
+                f"the pods of this queue run as {service_account}, not {wanted}: remove {key}, or "
+                f"use a queue whose pods run as {wanted}",
                 kind="service-account-not-allowed",
             )
     spec.update(serviceAccountName=service_account, restartPolicy="Never")
@@ -56,7 +62,11 @@ def build_job(context: Context, template: Object, service_account: str, deadline
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
-        "metadata": {"name": f"{readable or 'tocsin'}-{run_id(context)}", **metadata},
+        "metadata": {
+            "name": f"{readable or 'tocsin'}-{run_id(context)}",
+            "labels": metadata["labels"],
+            "annotations": metadata["annotations"] | _NOT_PRUNED,
+        },
         "spec": {
             "backoffLimit": 0,
             "activeDeadlineSeconds": deadline_s,

@@ -32,22 +32,48 @@ def containers(pod: Object) -> list[Object]:
     return [*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())]
 
 
-def outcome(job: Object | None, pod: Object | None) -> Outcome | None:
-    """None while the pod may still run."""
+def may_run(pod: Object) -> bool:
+    """Whether a container of the pod may be running, or may still start."""
+    is_withdrawn = is_deleted(pod) and not pod["spec"].get("nodeName")
+    return pod["status"].get("phase") not in ("Succeeded", "Failed") and not is_withdrawn
+
+
+def ended_by_itself(pod: Object) -> bool:
+    """An exit code means nothing after SIGTERM, since many programs then exit with 0."""
+    return not may_run(pod) and interruption(pod) is None
+
+
+def interruption(pod: Object) -> Outcome | None:
+    """Why Kubernetes stopped the pod, or is stopping it."""
+    status = pod["status"]
+    disruption = _condition(pod, "DisruptionTarget")
+    if disruption or status.get("reason") in ("Evicted", "Terminated"):
+        why = disruption.get("message") or status.get("message", "no reason was given")
+        return Outcome("evicted", f"the pod was evicted: {why}")
+    if status.get("reason") == "DeadlineExceeded":
+        return Outcome(TIMED_OUT, "the pod ran longer than its activeDeadlineSeconds")
+    return Outcome("pod-deleted", "the pod was deleted") if is_deleted(pod) else None
+
+
+def outcome(job: Object | None, pod: Object | None, seen: Object | None) -> Outcome | None:
+    """None while the pod may still run. `seen` is an earlier version of a pod that may be gone."""
+    last = pod or seen
+    if last and ended_by_itself(last):
+        return Outcome() if last["status"]["phase"] == "Succeeded" else _failure(last)
     if job is None or is_deleted(job):
         return Outcome("pod-deleted", "the Kubernetes Job was deleted")
     failed = _condition(job, "FailureTarget") or _condition(job, "Failed")
     if failed.get("reason") == "DeadlineExceeded":
         return Outcome("orphaned", "Kubernetes stopped the pod, as no worker renewed its deadline")
-    phase = pod.get("status", {}).get("phase") if pod else None
-    if (phase == "Succeeded" and not failed) or _condition(job, "Complete"):
-        return Outcome()
-    if pod is not None and phase == "Failed":
-        return _failure(pod)
+    if last and (not may_run(last) or (pod is None and is_deleted(last))):
+        return interruption(last)
     if failed.get("reason") == "PodFailurePolicy":
         return Outcome("evicted", "the pod was evicted")
     if failed and pod is None:
         return Outcome("pod-deleted", "the pod was deleted")
+    if _condition(job, "Complete") and pod is None:
+        # The Job is also complete after an eviction, if the pod exited with 0.
+        return Outcome("pod-deleted", "the pod was deleted, possibly before it exited with code 0")
     for container in containers(pod or {}):
         waiting = container.get("state", {}).get("waiting", {})
         if waiting.get("reason") in _NEVER_PULLED:
@@ -70,16 +96,37 @@ def obstacle(pod: Object) -> Outcome | None:
     return Outcome("start-failed", _condition(pod, "PodScheduled", "False").get("message", ""))
 
 
+def remarks(pod: Object) -> dict[str, str]:
+    """What the log should mention about a pod, each under a key that stays the same."""
+    found = {}
+    states = {each["name"]: each.get("state", {}) for each in containers(pod)}
+    ordinary = [each["name"] for each in pod["spec"]["containers"]]
+    others = [name for name in ordinary if "terminated" not in states.get(name, {})]
+    for name in ordinary if others and may_run(pod) else ():
+        if name not in others and not may_restart(pod, name):
+            found[f"exit {name}"] = (
+                f"container {name} exited with code {states[name]['terminated']['exitCode']}; the "
+                f"pod runs until {', '.join(others)} has exited too. A sidecar belongs in "
+                "initContainers, with restartPolicy: Always"
+            )
+    for each in containers(pod):
+        if count := each.get("restartCount"):
+            found[f"restart {each['name']} {count}"] = f"container {each['name']} was restarted"
+    return found
+
+
+def may_restart(pod: Object, name: str) -> bool:
+    """Whether a container's own restart policy overrides the pod's, as a sidecar's does."""
+    specs = (*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"])
+    return any(
+        each.get("restartPolicy", "Never") != "Never" or each.get("restartPolicyRules")
+        for each in specs
+        if each["name"] == name
+    )
+
+
 def _failure(pod: Object) -> Outcome:
     status = pod["status"]
-    disruption = _condition(pod, "DisruptionTarget")
-    if disruption or status.get("reason") == "Evicted":
-        why = disruption.get("message") or status.get("message", "no reason was given")
-        return Outcome("evicted", f"the pod was evicted: {why}")
-    if status.get("reason") == "DeadlineExceeded":
-        return Outcome(TIMED_OUT, "the pod ran longer than its activeDeadlineSeconds")
-    if is_deleted(pod):
-        return Outcome("pod-deleted", "the pod was deleted")
     # The kubelet stops sidecars at the end, so their exit codes mean nothing.
     ended = [
         (each, end)
