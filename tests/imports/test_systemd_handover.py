@@ -1,0 +1,97 @@
+"""Installed timers: where their settings are found, and their handover to Tocsin and back."""
+
+import os
+import subprocess
+
+import pytest
+
+from tests.imports.test_systemd import SERVICE, TIMER, load, one
+from tests.support.imports import findings
+
+__all__ = ["load", "one"]
+
+ETC, LIB, HOME = "etc/systemd/system", "lib/systemd/system", ".config/systemd/user"
+
+
+def installed(folder, *names, timer=TIMER):
+    files = {f"{folder}/timers.target.wants/{name}.timer": "" for name in names}
+    files |= {f"{folder}/{name}.timer": timer for name in names}
+    return files | {f"{folder}/{name}.service": SERVICE for name in names}
+
+
+def test_a_disabled_user_timer_is_paused(load):
+    files = installed(HOME, "on", "off")
+    del files[f"{HOME}/timers.target.wants/off.timer"]
+    assert [each.job.get("paused") for each in load(files, HOME)] == [True, None]
+
+
+@pytest.mark.parametrize("folder", ["etc/systemd/system.control", "run/systemd/generator.late"])
+def test_limits_in_any_of_systemds_folders_are_refused(load, folder):
+    limit = {f"{folder}/a.service.d/50.conf": "[Service]\nMemoryMax=1G\n"}
+    assert "MemoryMax=1G" in findings(load(installed(ETC, "a") | limit, ETC)[0], "refused")
+
+
+@pytest.mark.parametrize(
+    ("line", "verdict"),
+    [
+        ("ConditionVirtualization=!container", "different"),
+        ("Requires=a.service network-online.target", "different"),
+        ("Requires=b.service", "refused"),
+    ],
+)
+def test_a_timers_own_requirements(one, line, verdict):
+    imported = one(f"[Unit]\n{line}\n{TIMER}", systemctl=True)
+    assert (imported.verdict, line in findings(imported, verdict)) == (verdict, True)
+
+
+def test_fedoras_default_is_a_difference(one):
+    assert one(service=f"{SERVICE}TimeoutStopFailureMode=abort\n").verdict == "different"
+
+
+def test_a_delay_after_each_run_gets_one_remedy(one):
+    imported = one("[Timer]\nOnBootSec=5min\nOnUnitInactiveSec=10min\n")
+    assert list(findings(imported, "refused")) == ["OnUnitInactiveSec=10min"]
+
+
+@pytest.fixture
+def programs(tmp_path, monkeypatch):
+    """Stand-ins that log their arguments. `systemctl show` prints the file `state`."""
+    (tmp_path / "bin").mkdir()
+    log = 'printf "%s\\n" "${0##*/} $*" >> log'
+    for name, text in {
+        "systemctl": f'if [ "$1" = show ]; then cat state; else {log}; fi',
+        "touch": log,
+        "tocsin": "cat paused",
+    }.items():
+        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / "bin" / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+
+    def script(name, *arguments):
+        (tmp_path / "log").write_text("")
+        command = ["sh", f"imported/.handover/systemd/{name}", *arguments]
+        subprocess.run(command, cwd=tmp_path, check=True, timeout=60)
+        return (tmp_path / "log").read_text().splitlines()
+
+    return script
+
+
+def test_the_scripts_stop_by_deadline_and_go_back_without_a_repeat(run, programs, tmp_path):
+    files = installed(LIB, "a", timer="[Timer]\nOnCalendar=3:00\nPersistent=true\n")
+    files |= installed(ETC, "b\\x2d", timer=f"{TIMER}[Install]\nWantedBy=timers.target\n")
+    run(f"import systemd {LIB} --tz UTC --start 2090-01-01T00:00Z", files)
+    run(f"import systemd {ETC} --tz UTC --start 2090-01-01T00:00Z")
+    stop = (tmp_path / "imported/.handover/systemd/stop.sh").read_text()
+    assert "2089-12-31T03:01:05Z" in stop
+    assert programs("stop.sh", "--now") == [
+        "systemctl disable --now b\\x2d.timer",
+        "systemctl mask --now a.timer",
+    ]
+    (tmp_path / "paused").write_text("default/b-x2d FIRST\ndefault/a SECOND\n")
+    assert programs("back.sh") == [
+        "systemctl enable b\\x2d.timer",
+        "systemctl start b\\x2d.timer",
+        "touch -c -d SECOND /var/lib/systemd/timers/stamp-a.timer",
+        "systemctl unmask a.timer",
+        "systemctl start a.timer",
+    ]
