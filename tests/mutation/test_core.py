@@ -92,9 +92,9 @@ MUTATIONS = (
     ),
     Mutation(
         "who watches a job by its name is not told",
-        notifications._make,
-        "{**own, **all_}",
-        "all_",
+        notifications.watch_keys,
+        "return job, namespace_of(job)",
+        "return namespace_of(job)",
         seeds(play_told, SEEDS),
     ),
     Mutation(
