@@ -82,6 +82,7 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
         "events": ["EVENT_KIND_RECOVERED"],
         "jobs": ["default/a", "default/b"],
         "afterFailures": 0,
+        "allNamespaces": False,
     }
     assert "events           recovered" in tocsin("job", "get", "ops").stdout
     for action in ("get", "delete", "test"):

@@ -4,6 +4,7 @@ The records give only the order of events and what users are shown. What a defin
 from the user who wrote it, and what ran comes from the handlers.
 """
 
+from tests.product_sim import site
 from tests.product_sim.definitions import nominal_times
 from tests.product_sim.model import ENDS, Life, Run
 from tests.scheduler_sim.process import Host
@@ -22,6 +23,7 @@ class History:
         self.requests = []  # that have no answer yet
         self.repairs = []  # every request for one
         self.starts = []  # calls of handlers
+        self.events = {}  # of `site.SUBSCRIPTION`: the kind and the run, by delivery
         self._lives = {}  # the newest of each name
         self._grants = {}
         self._sim = sim
@@ -62,7 +64,10 @@ class History:
             if life.hold_index != holds.get(life.name):
                 life.hold_index = 0
         for name, record in stored:
-            if name.count("/") == 2:
+            if name.startswith(site.SUBSCRIPTION):
+                if name != site.SUBSCRIPTION:
+                    self.events[name] = record.event.kind.name, record.event.run
+            elif name.count("/") == 2:
                 self._run_stored(name, record)
             elif record is not None:
                 self._job_stored(record)

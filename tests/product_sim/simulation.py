@@ -17,6 +17,7 @@ from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError
+from tocsin.types import Job, Notify
 
 STEPS = 10
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
@@ -58,6 +59,7 @@ class Simulation(simulation.Simulation):
         self.definitions = {}  # every one that a user wrote, by name and description
         self.users = {}
         self.tokens = {}  # of each team's workers
+        self.is_subscribed = False
         self._disturbed_time = 0.0
 
     # For actions and checks
@@ -112,6 +114,9 @@ class Simulation(simulation.Simulation):
         rng = self.rng
         faults = rng.sample(FAULTS, rng.randint(0, 2))
         self.behaviours += rng.choices((workers.succeed, workers.take_time, workers.fail), k=3)
+        # Deliveries count toward the limit on pending runs, which the oracle does not model.
+        if self.seed % 4 == 2 and self.limits["pending_runs"] == 1_000:
+            self.do(_subscribe)
         self.do(jobs.create_all)
         self.run_for(rng.choice((0, 3)))
         for _ in range(STEPS):
@@ -159,6 +164,13 @@ async def _onboard(sim, _):
         sim.users[team] = User(sim, team, editor.secret)
         roles = [f"worker:{queue}" for queue in site.queues_of(team)]
         sim.tokens[team] = (await admin.create_token(f"{team}-worker", roles)).secret
+
+
+async def _subscribe(sim, _):
+    notify = Notify(["DEAD_LETTER", "RECOVERED"], all_namespaces=True)
+    job = Job(name=site.SUBSCRIPTION, handler="notify", queue="notifications", notify=notify)
+    sim.is_subscribed = True
+    await sim.users["admin"].client.create_job(job)
 
 
 async def _resume(sim, job):

@@ -11,6 +11,7 @@ TEAMS = ("alpha", "bravo")
 # A job depends only on jobs before it, so there are no cycles.
 JOBS = ("alpha/a", "alpha/b", "bravo/c", "bravo/d", "alpha/e", "alpha/f")
 HOSTS = {"alpha1": ("alpha", "alpha-big"), "alpha2": ("alpha",), "bravo1": ("bravo",)}
+SUBSCRIPTION = "admin/all"  # nobody serves its queue, so its deliveries stay in the state
 ROOT_TOKEN = "tocsin_" + "r" * 43
 READER = "reader:1"  # the address of the replica that only serves reads
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
 from tocsin._specs.job_related import Related
-from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
+from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ CHUNK = 5_000  # jobs in flight, which bounds memory
 # Rejections that depend on other jobs, which the files may be about to change.
 _OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND", "UPSTREAM_UNSCHEDULED"})
 _INVALID = (FailedPrecondition, InvalidArgument, NotFound)
+INVALID_OR_DENIED = (*_INVALID, NotAllowed)
 
 Advance = Callable[[int], None]  # called with the number of jobs just finished
 
@@ -55,6 +56,8 @@ def validate_all(
         try:
             return _validated(client, document.job, names, related.of(document))
         except refused as error:
+            if error.reason == "UNAUTHENTICATED":
+                raise
             return error
 
     with ThreadPoolExecutor(CALLS_MAX) as threads:

@@ -20,7 +20,7 @@ from tocsin.calendar import (
     CalendarStretch,
     CalendarWindow,
 )
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _denials, _output
 from tocsin.cli._calendar_files import explained, load
 from tocsin.cli._files import recursive_option
 from tocsin.cli._json import as_json
@@ -28,6 +28,7 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, partial_option, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._values import BOUND
+from tocsin.errors import ApiError, InvalidArgument, NotAllowed
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -120,9 +121,8 @@ def apply(
     documents = load(paths, zone=tz, name=name, recursive=recursive)
     results: list[CalendarApplied] = []
     with settings.client() as client:
-        for document in documents if len(documents) > 1 and not dry_run else ():
-            with explained(document):
-                client.apply_calendar(document.calendar, validate_only=True)
+        if len(documents) > 1:
+            _validate_all(client, documents)
         for document in documents:
             with explained(document):
                 applied = client.apply_calendar(document.calendar, validate_only=dry_run)
@@ -380,3 +380,18 @@ def _shown_change(found: Calendar) -> str:
     if change.end_time is None:
         return f"in progress: {change.done_count} of {change.total_count} jobs replanned"
     return f"{change.done_count} jobs replanned by {shown_instant(change.end_time)}"
+
+
+def _validate_all(client: Client, documents: Sequence[CalendarDocument]) -> None:
+    refused: list[tuple[str, ApiError]] = []
+    for document in documents:
+        try:
+            with explained(document):
+                client.apply_calendar(document.calendar, validate_only=True)
+        except InvalidArgument as error:
+            refused.append((error.message, error))
+        except NotAllowed as error:
+            if error.reason == "UNAUTHENTICATED":
+                raise
+            refused.append((f"calendar {document.calendar.name}: {error.message}", error))
+    _denials.raise_all(refused, "calendars")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -31,8 +32,8 @@ from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code
 from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
-from tocsin.errors import NotFound, WaitTimeout
-from tocsin.types import EventKind, Job, Notify, RetryPolicy, Run
+from tocsin.errors import NotAllowed, NotFound, WaitTimeout
+from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
 from tocsin.workers.notify_payload import (
     HANDLER,
     QUEUE,
@@ -44,6 +45,8 @@ from tocsin.workers.notify_payload import (
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+ADMIN_QUEUE = "admin-notifications"
+_BY_DEFAULT = click.core.ParameterSource.DEFAULT
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
 _DEFAULT_EVENTS = "all but attempt_failed, blocked, unblocked and alarms"
@@ -85,6 +88,11 @@ def notification() -> None:
     metavar="JOB",
     shell_complete=_complete.jobs,
     help="Job to watch.  [repeatable; default: all jobs in the subscription's namespace]",
+)
+@click.option(
+    "--all-namespaces",
+    is_flag=True,
+    help="Watch every namespace, including future ones. For an admin, in the namespace admin.",
 )
 @click.option(
     "--after-failures",
@@ -163,6 +171,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
+      tocsin notification create admin/all --all-namespaces --destination on-call
       tocsin notification create admin/alarms --on alarm_raised --destination on-call
       tocsin notification create billing/slow --on alert_raised --on alert_cleared --job report \\
           --webhook https://example.com/hook --header 'X-Team=pay'
@@ -173,14 +182,10 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     if options["move_runs"] and not options["update"]:
         raise click.UsageError("--move-runs needs --update")
     with settings.client() as client:
-        if options["update"]:
-            applied = client.apply_job(wanted, validate_only=dry_run)
-            stored = applied.job
-            verb = "create" if applied.created else "update" if applied.changed else ""
-            _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
-        else:
-            stored = client.create_job(wanted, validate_only=dry_run)
-            verb = "create"
+        applied = _store(client, wanted, options)
+        stored = applied.job
+        verb = "create" if applied.created else "update" if applied.changed else ""
+        _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
         missing = "" if dry_run else missing_worker(client, stored, options=_sender_needs(stored))
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
@@ -197,6 +202,21 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         )
     if missing:
         _output.note(missing)
+
+
+def _store(client: Client, job: Job, options: Mapping[str, Any]) -> Applied:
+    """Stores a subscription. One for all namespaces avoids the default queue if a team has it."""
+    try:
+        if options["update"]:
+            return client.apply_job(job, validate_only=options["dry_run"])
+        stored = client.create_job(job, validate_only=options["dry_run"])
+    except NotAllowed as error:
+        is_chosen = click.get_current_context().get_parameter_source("queue") is not _BY_DEFAULT
+        if is_chosen or not options["all_namespaces"] or error.metadata.get("queue") != QUEUE:
+            raise
+        _output.note(f"a team may use the queue {QUEUE}, so this uses {ADMIN_QUEUE}")
+        return _store(client, replace(job, queue=ADMIN_QUEUE), options)
+    return Applied(job=stored, created=True, changed=True)
 
 
 def _sender_needs(job: Job) -> str:
@@ -218,11 +238,17 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
     if "default" in named:
         events = tuple(dict.fromkeys((*DEFAULT_EVENTS, *events)))
     return Job(
-        name=name,
+        name=f"admin/{name}" if options["all_namespaces"] and "/" not in name else name,
         handler=HANDLER,
         payload=_payload(options).to_json_bytes(),
         queue=options["queue"],
-        notify=Notify(events, options["jobs"], options["after_failures"] or 0, options["summary"]),
+        notify=Notify(
+            events,
+            options["jobs"],
+            options["after_failures"] or 0,
+            options["summary"],
+            options["all_namespaces"],
+        ),
         retry_policy=RetryPolicy(
             max_attempts=options["max_attempts"],
             initial_backoff=INITIAL_BACKOFF,
@@ -421,6 +447,8 @@ def _watched(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
     if watches_only_alarms(job.notify):
         return "the cluster"
+    if job.notify.all_namespaces:
+        return "all namespaces"
     return ",".join(job.notify.jobs) or f"{job.name.partition('/')[0]}/"
 
 

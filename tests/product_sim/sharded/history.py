@@ -61,7 +61,8 @@ class Replicas:
                 self._numbers[team, shifted] = number
                 self._follow(team, group.shard, state)
         self._records.update(stored)
-        return [(name, self._renumbered(name, record)) for name, record in stored]
+        own = [each for each in self._stored if each[0].startswith(site.SUBSCRIPTION)]
+        return [(name, self._renumbered(name, record)) for name, record in stored] + own
 
     def tick(self):
         if self._rng.random() < 0.2 and self._states:
@@ -76,7 +77,7 @@ class Replicas:
                 if node.group.replica.state.index == witness.index:
                     self._compared(group.shard, node.group.replica.state)
             for name in (*witness.jobs, *witness.runs):
-                if self.owners[site.team_of(name)] != group.shard:
+                if self.owners.get(site.team_of(name), 0) != group.shard:
                     self._sim.fail(f"Moves: {name} was left behind in shard {group.shard}")
 
     def _state(self, shard):

@@ -313,6 +313,16 @@ def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Fin
     ] or [Finding("stalls", "cluster", "no other cause blocks a job")]
 
 
+def notifications(groups: Iterable[StallGroup]) -> Iterator[Finding]:
+    """Warns of failures that nobody would hear of."""
+    for group in groups:
+        more = group.job_count - len(group.jobs)
+        names = ", ".join(group.jobs) + (f" and {more} more" if more else "")
+        message = f"{group.stall.message} ({names if group.jobs else f'{more} in all'})"
+        subject = group.stall.subject or "jobs"
+        yield Finding("notifications", subject, message, Level.WARNING, group.stall.fix)
+
+
 def _stalled(group: StallGroup) -> str:
     parts = [group.stall.message + (f" (run {run})" if (run := group.stall.blocked_by) else "")]
     if group.stall.run_count:

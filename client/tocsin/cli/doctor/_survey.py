@@ -107,6 +107,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
         yield from _checks.hosts(workers)
         try:
             yield from _checks.stalls(client.list_stalls(), queues)
+            yield from _checks.notifications(client.list_stalls(notifications=True))
         except ApiError as error:
             fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
             yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)

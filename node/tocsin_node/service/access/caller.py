@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
@@ -125,21 +125,29 @@ class Caller:
             self.require(Role.ADMIN, purpose="to subscribe to all namespaces")
             return  # It has no upstream jobs, and its queue needs no grant.
         self.require(Role.EDITOR, namespace_of(name))
-        if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):
-            self.require(Role.ADMIN, purpose="to subscribe to cluster alarms")
-        for need in spec.needs:
-            self.require(Role.VIEWER, namespace_of(need.job), f"for a job that needs {need.job}")
-        for after in spec.after:
-            self.require(Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}")
+        denials = [self.missing(*each) for each in _roles_for(spec) if not self.has(*each[:2])]
         if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):
             granted = ", ".join(access.policy(namespace_of(name)).queues) or "none"
-            raise RequestError(
-                "PERMISSION_DENIED",
+            message = (
                 f"{missing_grant(spec.queue, name)} (granted: {granted}); choose a granted queue, "
                 "or ask an admin to run: "
-                f"tocsin access grant {namespace_of(name)} --queue {spec.queue}",
-                detail={"queue": spec.queue},
+                f"tocsin access grant {namespace_of(name)} --queue {spec.queue}"
             )
+            denials.append(RequestError("PERMISSION_DENIED", message, detail={"queue": spec.queue}))
+        if denials:
+            detail = {key: text for each in reversed(denials) for key, text in each.detail.items()}
+            message = "; ".join(each.message for each in denials)
+            raise RequestError("PERMISSION_DENIED", message, detail=detail)
+
+
+def _roles_for(spec: JobSpec) -> Iterator[tuple[Role, str, str]]:
+    """Each role that a definition needs outside its namespace, with its scope and purpose."""
+    if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):
+        yield Role.ADMIN, ALL, "to subscribe to cluster alarms"
+    for need in spec.needs:
+        yield Role.VIEWER, namespace_of(need.job), f"for a job that needs {need.job}"
+    for after in spec.after:
+        yield Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}"
 
 
 ANONYMOUS = Caller("", (Role.ADMIN,))  # every caller of a cluster without `auth:`

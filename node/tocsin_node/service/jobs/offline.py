@@ -37,7 +37,8 @@ def warnings(
     """The warnings that a cluster without jobs would give for a valid job."""
     faults, config = Violations(), config or _default_config()
     name = admission.job_name(job.name, "job.name", faults)
-    review = Review(State(), read_related(related, faults, config), lambda _: True, now_ms)
+    others = read_related(related, faults, config)
+    review = Review(State(), others, lambda _: True, now_ms, knows_stored=False)
     return review.warnings(name, job, admission.job_spec(job, faults, config))
 
 

@@ -15,7 +15,15 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.config import Config
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import JobSpec, Need, Overlap, ScheduleKind
+from tocsin_node.core.model import (
+    ALARM_EVENTS,
+    JobSpec,
+    Need,
+    Notify,
+    Overlap,
+    ScheduleKind,
+    namespace_of,
+)
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -53,6 +61,7 @@ class Review:
     related: Mapping[str, JobSpec]
     sees: Callable[[str], bool]
     now_ms: int
+    knows_stored: bool = True  # false without a cluster, when any job may exist
 
     def warnings(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
         """Call it before storing the job: some warnings are given only when a setting is added."""
@@ -63,6 +72,8 @@ class Review:
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_waiting_runs(name, spec)
+        if spec.notify is not None and self.knows_stored:
+            found += self._of_subscription(name, spec.notify)
         for need in spec.needs:
             found += self._of_new_need(need, before)
             try:
@@ -76,6 +87,33 @@ class Review:
             return self.related[name]
         job = self.state.job(name) if self.sees(name) else None
         return None if job is None else job.spec
+
+    def _of_subscription(self, name: str, notify: Notify) -> Iterator[str]:
+        if notify.all_namespaces or ALARM_EVENTS.issuperset(notify.events):
+            return
+        namespace = namespace_of(name)
+        if not notify.jobs and not self._has_jobs(namespace, name):
+            yield (
+                f"it watches nothing, because namespace {namespace} has no jobs; create it in the "
+                "namespace of your jobs, as NAMESPACE/NAME, or as an admin use --all-namespaces "
+                "(notify_all_namespaces in a job file)"
+            )
+        missing = [job for job in notify.jobs if self._spec(job) is None]
+        if missing and len(self.related) < RELATED_MAX:  # otherwise the files may have the rest
+            what = "nothing" if len(missing) == len(notify.jobs) else "less than it lists"
+            yield (
+                f"it watches {what}, because there is no job {' or '.join(missing)}; correct the "
+                "name, or create the job"
+            )
+
+    def _has_jobs(self, namespace: str, subscription: str) -> bool:
+        """Whether a namespace has a job besides the subscriptions that watch all of it."""
+        state = self.state
+        own = {subscription, *state.subscriptions.get(namespace, ()), *state.access.all_watchers}
+        count = sum(name in state.jobs and namespace_of(name) == namespace for name in own)
+        return state.jobs_by_namespace[namespace] > count or any(
+            namespace_of(name) == namespace for name in self.related
+        )
 
     def _of_waiting_runs(self, name: str, spec: JobSpec) -> Iterator[str]:
         """Counts the runs that an edit does not reach. Those for `move-runs` are reported apart."""

@@ -505,9 +505,10 @@ def _is_unchanged(stored: JobSpec, spec: JobSpec) -> bool:
 
 
 def _require_calendars(state: State, spec: JobSpec) -> None:
-    for name in spec.exclusions:
-        if name not in state.calendars:
-            raise status.of_rejected(calendar_rules.not_found(name))
+    if missing := [name for name in spec.exclusions if name not in state.calendars]:
+        rejected = calendar_rules.not_found(missing[0])
+        message = " or ".join([rejected.message, *missing[1:]])
+        raise status.of_rejected(replace(rejected, message=message))
 
 
 def _check_etag(job: Job, etag: int) -> None:

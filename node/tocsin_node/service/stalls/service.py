@@ -23,6 +23,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls.survey import StallScan
+from tocsin_node.service.stalls.unheard import UnheardScan
 
 MOVES_MAX = 2_000  # runs per call
 
@@ -54,13 +55,18 @@ class Stalls(ServiceBase):
 
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
+            if request.notifications:
+                diagnosis = self.diagnosis(caller)
+                unheard = UnheardScan(self._replica.state, now_ms, diagnosis, caller, namespace)
+                await self._slices.begin().run(unheard.scan())
+                return unheard.response()
             survey = StallScan(self._replica.state, now_ms, self._serving, caller, namespace)
             time_slice = self._slices.begin()
             for _ in survey.scan(self._names()):  # one step may examine a thousand runs
                 await time_slice.pause_if_expired()
             return survey.response()
 
-        key = namespace, caller.roles, caller.closed, request.stale_ok
+        key = namespace, caller.roles, caller.closed, request.stale_ok, request.notifications
         return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
 
     async def MoveRuns(  # noqa: N802

@@ -60,6 +60,16 @@ def arrange(
     )
 
 
+def undelivered(unheard: Iterable[Stalled], reported: Collection[str]) -> list[Stalled]:
+    """The subscriptions that cannot deliver, unless a stall of their queue already explains it."""
+    return [
+        group
+        for group in unheard
+        if group.stall.kind == "delivery_failing"
+        or (group.stall.kind == "no_sender" and group.stall.subject not in reported)
+    ]
+
+
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:
     """Joins the stalls of a queue that has no worker at all, which are reported by handler."""
     found: list[Stalled] = []

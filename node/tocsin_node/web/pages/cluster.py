@@ -75,11 +75,14 @@ async def list_workers(view: View) -> list[worker_pb2.Worker]:
     return workers
 
 
-async def list_stalls(view: View, namespace: str = "") -> list[job_pb2.ListStallsResponse.Group]:
+async def list_stalls(
+    view: View, namespace: str = "", *, notifications: bool = False
+) -> list[job_pb2.ListStallsResponse.Group]:
     if not (view.has("viewer") or view.has("monitor")):
         return []
     try:
-        return list((await view.get(job_pb2.ListStallsRequest(parent=namespace))).groups)
+        request = job_pb2.ListStallsRequest(parent=namespace, notifications=notifications)
+        return list((await view.get(request)).groups)
     except ApiError as error:
         if error.reason:
             raise

@@ -20,10 +20,22 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, workers, alarms, stalls = await asyncio.gather(
-        view.scan(request), list_workers(view), _alarms(view), list_stalls(view, request.parent)
+    summary, workers, alarms, stalls, unheard = await asyncio.gather(
+        view.scan(request),
+        list_workers(view),
+        _alarms(view),
+        list_stalls(view, request.parent),
+        list_stalls(view, request.parent, notifications=True),
     )
     reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
+    unwatched = [group for group in unheard if group.stall.kind == "unwatched"]
+    undelivered = attention.undelivered(unheard, reported)
+    reported |= {
+        group.stall.subject
+        for group in undelivered
+        if group.stall.kind == "no_sender"
+        and group.job_count >= summary.queue_jobs.get(group.stall.subject, 0)
+    }
     needed = set() if view.stale else {*summary.queue_jobs, *summary.queue_waiting}
     served = serving_workers(workers).keys()
     unserved = sorted(
@@ -31,7 +43,15 @@ async def overview(view: View) -> Response:
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
     )
     listed = attention.arrange(summary, stalls, served, unserved)
-    return view.render("overview", summary=summary, unserved=unserved, alarms=alarms, listed=listed)
+    return view.render(
+        "overview",
+        summary=summary,
+        unserved=unserved,
+        alarms=alarms,
+        listed=listed,
+        unwatched=unwatched,
+        undelivered=undelivered,
+    )
 
 
 async def forecast(view: View) -> Response:

@@ -1,0 +1,95 @@
+"""Finds what keeps failures from being reported: no subscription, or one that cannot deliver."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+
+from tocsin.v1 import job_pb2
+from tocsin_node.core.access import ADMIN_NAMESPACE
+from tocsin_node.core.model import EventKind, Job, RunState, namespace_of
+from tocsin_node.core.rules import notifications
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.stalls.kinds import EXAMPLES
+from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.overview._runs import last_failure
+from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
+
+DELIVERIES_MAX = 100  # unfinished runs of a subscription that are examined
+
+
+class UnheardScan:
+    """Covers one namespace, or all. The monitor role gets counts without names."""
+
+    def __init__(
+        self, state: State, now_ms: int, diagnosis: Diagnosis, caller: Caller, namespace: str
+    ) -> None:
+        self._state, self._now_ms, self._diagnosis = state, now_ms, diagnosis
+        self._caller, self._namespace = caller, namespace
+        self._counts: Callable[[str], bool] = (
+            (lambda name: True) if caller.sees_totals else caller.sees
+        )
+        self._groups: dict[tuple[str, str], Group] = {}
+
+    def scan(self) -> Iterator[None]:
+        """Yields after each job; the state may change meanwhile."""
+        state = self._state
+        for name in list(state.failed):
+            job = self._covered(name)
+            if job and job.template.notify is None and last_failure(state, name):
+                self._check_watched(job)
+            yield
+        for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
+            if (job := self._covered(name)) is not None and not job.paused:
+                self._check_deliveries(job)
+            yield
+
+    def response(self) -> job_pb2.ListStallsResponse:
+        groups = sorted(self._groups.values(), key=order)[:GROUPS_SHOWN]
+        response = job_pb2.ListStallsResponse(groups=groups)
+        put_time(response.scan_time, self._now_ms)
+        return response
+
+    def _covered(self, name: str) -> Job | None:
+        is_covered = self._namespace in ("", namespace_of(name)) and self._counts(name)
+        return self._state.job(name) if is_covered else None
+
+    def _check_watched(self, job: Job) -> None:
+        for each in map(self._state.subscription, notifications.watchers(self._state, job.name)):
+            notify = each.template.notify
+            if notify and not each.paused and notifications.receives(notify, EventKind.DEAD_LETTER):
+                return
+        namespace = namespace_of(job.name) if self._caller.sees(job.name) else ""
+        name = f"{namespace or 'NAMESPACE'}/failures"
+        if self._caller.has(Role.ADMIN):
+            name = f"{ADMIN_NAMESPACE}/all --all-namespaces"
+        where = f" in {namespace}" if namespace else ""
+        message = f"no active subscription watches the failing jobs{where}"
+        fix = f"tocsin notification create {name} --destination NAME"
+        self._add("unwatched", namespace, message, fix, job)
+
+    def _check_deliveries(self, job: Job) -> None:
+        queue, handler = job.template.queue, job.template.handler
+        if why := self._diagnosis.unserved((queue, handler, ())):
+            fix = f"start a worker with the handler {handler} on queue {queue}"
+            fix = f"tocsin worker notify --queue {queue}" if handler == "notify" else fix
+            self._add("no_sender", queue, f"notifications cannot be sent: {why}", fix, job)
+        if last_failure(self._state, job.name) or self._is_retrying(job):
+            message = f"notifications on queue {queue} are not being delivered"
+            fix = "tocsin notification test NAME"
+            self._add("delivery_failing", queue, message, fix, job)
+
+    def _is_retrying(self, job: Job) -> bool:
+        names = islice(self._state.active.get(job.name, ()), DELIVERIES_MAX)
+        return any(self._state.runs[name].state is RunState.RETRY_WAIT for name in names)
+
+    def _add(self, kind: str, subject: str, message: str, fix: str, job: Job) -> None:
+        if (kind, message) not in self._groups and len(self._groups) < GROUPS_MAX:
+            stall = job_pb2.Stall(kind=kind, subject=subject, message=message, fix=fix)
+            self._groups[kind, message] = Group(stall=stall)
+        if (group := self._groups.get((kind, message))) is not None:
+            group.job_count += 1
+            if self._caller.sees(job.name) and len(group.jobs) < EXAMPLES:
+                group.jobs.append(job.name)

@@ -1,0 +1,117 @@
+"""What the command line says about subscriptions that would hear nothing."""
+
+from __future__ import annotations
+
+import pytest
+from click.testing import CliRunner
+
+from tocsin import Job, Notify, RetryPolicy, Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.cli.doctor import _checks
+from tocsin.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def tocsin():
+    with Cluster.embedded(now="2027-01-01T00:00:00Z") as cluster:
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        yield lambda words, text=None: CliRunner().invoke(cli, words.split(), text, obj=settings)
+
+
+def create(tocsin, words):
+    return tocsin(f"notification create {words} --destination team")
+
+
+def test_a_subscription_to_all_namespaces_is_in_admin_and_cannot_be_narrowed(tocsin):
+    created = create(tocsin, "all --all-namespaces")
+    assert created.stdout.startswith("created admin/all:")
+    assert "for all namespaces" in created.stdout
+    assert "warning" not in created.stderr
+    assert "notify_all_namespaces: true" in tocsin("job export admin/all").stdout
+    assert "cannot turn that off" in create(tocsin, "admin/all --update").stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("data/ops --all-namespaces", "admin/ops"),
+        ("admin/x --all-namespaces --job a", "none when all_namespaces"),
+        ("admin/x --all-namespaces --queue default", "granted to namespace default"),
+        ("ops --job *", "--all-namespaces"),
+        ("ops --job data/", "name the subscription data/ops"),
+        ("ops --job data/ingest", "name the subscription data/ops"),
+    ],
+)
+def test_a_refusal_says_what_to_do(tocsin, words, advice):
+    refused = create(tocsin, words)
+    assert refused.exit_code != 0
+    assert advice in refused.stderr
+
+
+def test_creating_a_subscription_that_watches_nothing_warns(tocsin):
+    for words in ("a/one", "a/two", "a/two --update", "b/one --job typo"):
+        created = create(tocsin, words)
+        assert created.exit_code == 0
+        assert "it watches nothing" in created.stderr
+    assert "watches" not in create(tocsin, "c/alarms --on alarm_raised").stderr
+    assert tocsin("job create d/job --command true").exit_code == 0
+    assert "watches" not in create(tocsin, "d/one").stderr
+    assert "there is no job d/typo" in create(tocsin, "d/two --job job --job typo").stderr
+
+
+@pytest.mark.parametrize("watched", ["notify_on: [dead_letter]", "notify_job: [job]"])
+def test_apply_counts_the_jobs_of_the_same_files(tocsin, watched):
+    text = f"{{job: e/ops, handler: h, {watched}}}\n"
+    assert "it watches nothing" in tocsin("job apply -f - --dry-run", text).stderr
+    applied = tocsin("job apply -f - --dry-run", text + "---\n{job: e/job, handler: h}\n")
+    assert applied.exit_code == 0
+    assert "watches" not in applied.stderr
+
+
+def test_all_missing_calendars_are_named(tocsin):
+    refused = tocsin("job create f/job --command true --exclude one --exclude two")
+    assert "no calendar f/one or f/two" in refused.stderr
+
+
+async def test_doctor_warns_until_failures_are_heard():
+    async def broken(ctx):
+        raise RuntimeError("broken")
+
+    async with Cluster.embedded(now="2027-01-01T00:00:00Z") as cluster:
+        client, once = cluster.client, RetryPolicy(max_attempts=1)
+
+        async def serve(queue):
+            worker = Worker(queues=[queue])
+            worker.handler(broken)
+            await cluster.serve(worker)
+
+        async def found():
+            await cluster.advance("1m")
+            groups = await client.list_stalls(notifications=True)
+            findings = list(_checks.notifications(groups))
+            assert all(each.level is _checks.Level.WARNING for each in findings)
+            assert all(g.jobs[0] in f.message for g, f in zip(groups, findings, strict=True))
+            return [(group.stall.kind, *group.jobs) for group in groups]
+
+        await serve("default")
+        await client.create_job(Job(name="data/ingest", handler="broken", retry_policy=once))
+        await client.trigger("data/ingest")
+        assert await found() == [("unwatched", "data/ingest")]
+        notify = Notify(all_namespaces=True)
+        await client.create_job(
+            Job(
+                name="admin/all",
+                handler="broken",
+                queue="n",
+                notify=notify,
+                retry_policy=RetryPolicy(max_attempts=40),
+            )
+        )
+        assert await found() == [("no_sender", "admin/all")]
+        await serve("n")
+        assert await found() == []
+        await client.trigger("data/ingest")
+        assert await found() == [("delivery_failing", "admin/all")]
+        await client.pause_job("admin/all")
+        assert await found() == [("unwatched", "data/ingest")]
