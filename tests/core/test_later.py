@@ -1,5 +1,7 @@
 """Runs that are triggered for later, and uncounted drains, in the state machine."""
 
+import pytest
+
 from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
@@ -36,3 +38,22 @@ def test_a_drain_leaves_the_attempts_and_the_backoff_for_real_failures(m):
     assert 900 <= m.fail(name, m.grant(name)).ready_time_ms - m.now_ms <= 1_100
     m.now_ms += 1_100
     assert m.fail(name, m.grant(name)).reason == "Boom: 3 of 3 attempts used"
+
+
+@pytest.mark.parametrize(
+    ("schema", "changes", "attempts"),
+    [
+        (7, {}, 3),
+        (6, {}, 1),
+        (7, {"uncounted_drains": 0}, 1),
+        (7, {"handler": "h"}, 1),
+        (7, {"retry": RetryPolicy(1, 1_000, 2_000, 60_000, ("evicted",))}, 1),
+    ],
+)
+def test_the_eviction_of_a_pod_counts_as_a_drain(m, schema, changes, attempts):
+    m.done(c.UseSchema(schema))
+    once = RetryPolicy(1, 1_000, 2_000, 60_000)
+    m.create(every_s=0, **{"handler": "kubernetes", "uncounted_drains": 2, "retry": once} | changes)
+    name = m.trigger().name
+    states = [m.fail(name, m.grant(name), "evicted").state for _ in range(attempts)]
+    assert states == [RunState.RETRY_WAIT] * (attempts - 1) + [RunState.FAILED]

@@ -37,6 +37,7 @@ REFUSED_KEPT = 5  # a run keeps this many of the worker reports that came after 
 # The error kind of an attempt that was stopped to drain its worker, or to move its namespace to
 # another shard.
 DRAINING = "draining"
+EVICTED = "evicted"  # From the Kubernetes worker. It counts as a drain.
 
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
@@ -229,7 +230,9 @@ def after_failure(
     if not retryable or failed.error_kind in policy.non_retryable_errors:
         why = f"{cause}: not retryable"
         return finish(run, RunState.FAILED, now_ms=state.time_ms, index=index, reason=why)
-    if failed.error_kind == DRAINING and run.uncounted_drains_left > 0:
+    is_evicted = failed.error_kind == EVICTED and run.template.handler == "kubernetes"
+    is_drained = failed.error_kind == DRAINING or (is_evicted and state.schema >= 7)
+    if is_drained and run.uncounted_drains_left > 0:
         return changed(
             run,
             state=RunState.RETRY_WAIT,
