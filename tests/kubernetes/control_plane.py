@@ -137,12 +137,14 @@ class ControlPlane:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return http.client.HTTPSConnection("127.0.0.1", self.port, context=context)
 
-    def request(self, method, path, body=None, token=None):
+    def request(self, method, path, body=None, token=None, *, anonymous=False):
         kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
         headers = {
             "Authorization": f"Bearer {token or self.admin_token}",
             "Content-Type": f"application/{kind}",
         }
+        if anonymous:
+            del headers["Authorization"]
         with contextlib.closing(self.connection()) as connection:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()

@@ -150,6 +150,7 @@ class Network(_Server):
         self.plane = plane
         self.lose = []  # methods whose next answer is dropped
         self.is_down = False
+        self.is_revoked = False  # The API server then gets a token that it does not know.
         self.refused = 0
         self.answered = []  # method and status
         self.watches = []
@@ -176,6 +177,8 @@ class _Forward(_Handler):
             network.refused += 1
             return
         with contextlib.closing(network.plane.connection()) as connection:
+            if network.is_revoked:
+                self.headers.replace_header("Authorization", "Bearer revoked")
             connection.request(self.command, self.path, body, dict(self.headers))
             with connection.getresponse() as response:
                 network.answered.append((self.command, response.status))

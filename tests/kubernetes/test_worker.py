@@ -38,6 +38,16 @@ def test_a_pod_gets_the_variables_and_its_log_is_streamed(plane, kubelet, attemp
     assert nothing_is_left(plane)
 
 
+def test_argo_cd_is_told_not_to_prune_the_job(plane, kubelet, attempt):
+    labels = {"app.kubernetes.io/instance": "billing"}
+    attempt(metadata={"labels": labels})
+    pod, (job,) = kubelet.start(), plane.jobs()
+    assert labels.items() <= pod["metadata"]["labels"].items()
+    annotations = job["metadata"]["annotations"]
+    assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+    assert annotations["argocd.argoproj.io/compare-options"] == "IgnoreExtraneous"
+
+
 def test_a_broken_log_resumes_without_gaps_or_repeats(kubelet, attempt):
     one = attempt()
     pod = kubelet.start()

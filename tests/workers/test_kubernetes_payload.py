@@ -81,3 +81,21 @@ def test_an_unusable_kubeconfig_is_an_error(tmp_path, text, message):
     (tmp_path / "config").write_text(text)
     with pytest.raises(ConfigError, match=message):
         connect("a", kubeconfig=tmp_path / "config")
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("", "give either --kube-namespace NAME or --queue-map FILE"),
+        ("--queue-map=MAP --kube-namespace=a", "give either --kube-namespace"),
+        ("--queue-map=MAP --service-account=default", "cannot be used with --queue-map"),
+        ("--queue-map=MAP --queue=a --queue=default", "--queue default is not in"),
+    ],
+)
+def test_the_queue_map_is_the_only_source_of_queues(tmp_path, options, message):
+    (tmp_path / "map").write_text("queues: {a: {namespace: a}}")
+    (tmp_path / "config").write_text("")
+    words = [word.replace("MAP", str(tmp_path / "map")) for word in options.split()]
+    result = CliRunner().invoke(worker, ["kubernetes", f"--kubeconfig={tmp_path}/config", *words])
+    assert result.exit_code == 2
+    assert message in result.output

@@ -1,6 +1,7 @@
 """Sign-on and the built-in workers accept the same certificates on every version of Python."""
 
 import ipaddress
+import json
 import ssl
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -17,9 +18,12 @@ from tests.workers.test_notify import deliver
 from tocsin import AttemptFailed, Unavailable
 from tocsin._transport import oidc
 from tocsin.cli.worker_http import _tls
+from tocsin.errors import ConfigError
 from tocsin.testing import run_handler
 from tocsin.workers.http import AddressPolicy, run_http
 from tocsin.workers.http_payload import HttpPayload
+from tocsin.workers.kubernetes import Connection, accessible
+from tocsin.workers.kubernetes_queues import Placement
 
 PEM = serialization.Encoding.PEM
 
@@ -131,3 +135,30 @@ def test_sign_on_and_destinations_accept_the_same_authorities(tmp_path, monkeypa
     assert len(trusting("team", team)) == 1
     with pytest.raises((AttemptFailed, Unavailable), match="CERTIFICATE_VERIFY_FAILED"):
         trusting("team", root)
+
+
+def start_kubernetes_worker(folder, server, ca):
+    """Runs the worker's first check. Returns the requests that reached the API server."""
+    with closing(Site(server)) as site:
+        site.default = reply(200, b"{}")
+        cluster = {"server": site.url.rstrip("/"), "certificate-authority": str(ca)}
+        config = {
+            "current-context": "a",
+            "contexts": [{"name": "a", "context": {"cluster": "a"}}],
+            "clusters": [{"name": "a", "cluster": cluster}],
+        }
+        (folder / "kubeconfig").write_text(json.dumps(config))
+        accessible(Connection(folder / "kubeconfig"), {"default": Placement("jobs")})
+        return site.requests
+
+
+def test_the_kubernetes_worker_starts_only_with_a_trusted_certificate(tmp_path):
+    root = issue(tmp_path / "root")
+    team = issue(tmp_path / "team", root)
+    assert start_kubernetes_worker(tmp_path, server_context(tmp_path, root), tmp_path / "root")
+    assert start_kubernetes_worker(tmp_path, server_context(tmp_path, team), tmp_path / "team")
+    with pytest.raises(ConfigError, match="CERTIFICATE_VERIFY_FAILED"):
+        start_kubernetes_worker(tmp_path, server_context(tmp_path, root), tmp_path / "team")
+    misnamed = server_context(tmp_path, team, "127.0.0.2")
+    with pytest.raises(ConfigError, match="mismatch"):
+        start_kubernetes_worker(tmp_path, misnamed, tmp_path / "team")
