@@ -354,7 +354,7 @@ ATTRIBUTE_FIELDS = (
     Field(
         "uncounted_drains",
         Number(1, 100),
-        "Do not count up to N attempts of a run that a worker's drain stops.",
+        "Do not count up to N attempts of a run that a worker's drain or a pod's eviction stops.",
         attribute="uncounted_drains",
         default="every attempt counts",
     ),

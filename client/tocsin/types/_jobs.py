@@ -252,8 +252,8 @@ class Job:
         occurrence_run_count: Output only. The number of occurrences that ran or were covered.
         description: What the job is for. At most 1,024 characters.
         keep_runs: The number of finished runs to keep, up to 10,000. 0 for the cluster's default.
-        uncounted_drains: How many attempts of a run, up to 100, a worker's drain may stop without
-            counting toward `max_attempts`.
+        uncounted_drains: How many attempts of a run, up to 100, a worker's drain or a Kubernetes
+            pod's eviction may stop without counting toward `max_attempts`.
         finish_within: Raises an event for a run that has not finished this long after its nominal
             time, even if it is queued or was skipped.
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to

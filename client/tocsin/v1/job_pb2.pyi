@@ -490,7 +490,8 @@ class Job(_message.Message):
     """
     uncounted_drains: _builtins.int
     """How many attempts of a run may be stopped by a worker's drain without counting, 0 to 100. Each
-    raises the run's `max_attempts` by one, and is retried without a backoff. Default: 0.
+    raises the run's `max_attempts` by one, and is retried without a backoff. With the handler
+    `kubernetes`, the error kind `evicted` also counts as a drain. Default: 0.
     """
     max_parallel: _builtins.int
     """The most children of this job that run at once, up to 10,000. Default: 0, no limit."""
