@@ -69,7 +69,7 @@ def test_each_queue_has_its_namespace_and_account(plane, kubelet, kubeconfig, cl
 
         choosing = trigger("choosing", "red-default", serviceAccountName="tocsin-job")
         (refused,) = client.wait_run(choosing, PATIENCE_S).attempts
-        assert refused.error_kind == "service-account-not-allowed"
+        assert refused.error.kind == "service-account-not-allowed"
 
         evicted, pod = trigger("evicted", "blue", drains=1), kubelet.start("map-blue")
         plane.evict(pod)
@@ -77,7 +77,7 @@ def test_each_queue_has_its_namespace_and_account(plane, kubelet, kubeconfig, cl
         kubelet.exit(kubelet.start("map-blue"))
         run = client.wait_run(evicted, PATIENCE_S)
         assert run.state.name == "SUCCEEDED"
-        assert [each.error_kind for each in run.attempts] == ["evicted", ""]
+        assert [each.error and each.error.kind for each in run.attempts] == ["evicted", None]
         assert [client.get_run(name).state.name for name in waiting] == ["PENDING"] * 2
     log = (scratch.folder / "worker.log").read_text()
     assert (

@@ -160,7 +160,7 @@ def _send(
 ) -> Any:
     content = "application/merge-patch+json" if method == "PATCH" else "application/json"
     with unanswered():
-        _, url, headers, *rest = connection.param_serialize(
+        _, url, headers, data, _ = connection.param_serialize(
             method,
             path,
             query_params=list(query.items()),
@@ -171,7 +171,7 @@ def _send(
         # The library keeps the line end of a token file.
         headers = {name: value.strip() for name, value in headers.items()}
         timeouts = (REQUEST_TIMEOUT, timeout)
-        answer = connection.call_api(method, url, headers, *rest, _request_timeout=timeouts)
+        answer = connection.call_api(method, url, headers, data, _request_timeout=timeouts)
         if answer.response.status < 300:
             return answer.response
         message = answer.response.data.decode(errors="replace")
