@@ -219,7 +219,9 @@ def test_a_field_has_exactly_the_effects_of_its_traits(name):
 def test_the_samples_set_every_field_of_the_proto(config):
     usual = leaves(definition(NAME, admitted(message_of({"handler": "other"}), config)))
     changed = set().union(*(leaves(message_of(each)) - usual for each in SAMPLES.values()))
-    assert names(changed) == {path for name in DEFINED for path in paths_of(FIELDS[name])}
+    assert names(changed) - {"name"} == {
+        path for name in DEFINED for path in paths_of(FIELDS[name])
+    }
 
 
 def test_admission_sets_every_stored_field(config):

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.dashboard import Pages, dashboard
-from tocsin import Cron, Job, RetryPolicy, Worker
+from tocsin import Cron, Job, Notify, RetryPolicy, Worker
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.service.overview import _scans
 from tocsin_node.web.pages import attention
@@ -135,3 +135,15 @@ async def test_durations_have_a_period(site):
     assert "90th percentile" in await site.page("/jobs/default/load?durations=24h")
     assert "No kept run finished" in await site.page("/jobs/default/load?durations=1h")
     assert "1h, 24h, 7d" in await site.page("/jobs/default/load?durations=ever", status=400)
+
+
+async def test_the_overview_names_failures_that_nobody_would_hear_of(site):
+    await site.create("ingest", **ONCE)
+    await site.run("ingest")
+    (row,) = await problems(site)
+    assert "No subscription watches this job" in row
+    await site.create("ops", queue="alerts", notify=Notify())
+    failure, sender = await problems(site)
+    assert "subscription" not in failure
+    assert "cannot be sent" in sender
+    assert "default/ops" in sender

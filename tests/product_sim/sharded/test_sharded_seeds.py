@@ -6,7 +6,7 @@ from tests.product_sim.sharded import busy, compared, story
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [*range(4), 14])  # 14 has a subscription to all namespaces
 def test_the_manual_holds_while_shards_change(seed):
     busy.play(seed)
 

@@ -60,14 +60,26 @@ def arrange(
     )
 
 
-def undelivered(unheard: Iterable[Stalled], reported: Collection[str]) -> list[Stalled]:
-    """The subscriptions that cannot deliver, unless a stall of their queue already explains it."""
-    return [
+@dataclass(frozen=True, slots=True)
+class Unheard:
+    unwatched: set[str]  # the jobs that are marked beside their failure
+    others: list[Stalled]
+
+
+def unheard(summary: Summary, groups: Sequence[Stalled], reported: Collection[str]) -> Unheard:
+    """Leaves out what a listed failure, or a stall of a queue in `reported`, already shows."""
+    failing = {_job_of(run) for group in summary.failures for run in group.runs}
+    unwatched = {job for each in groups if each.stall.kind == "unwatched" for job in each.jobs}
+    others = [
         group
-        for group in unheard
-        if group.stall.kind == "delivery_failing"
-        or (group.stall.kind == "no_sender" and group.stall.subject not in reported)
+        for group in groups
+        if (group.stall.kind == "no_sender" and group.stall.subject not in reported)
+        or (
+            group.stall.kind in ("unwatched", "delivery_failing")
+            and group.job_count > len(failing.intersection(group.jobs))
+        )
     ]
+    return Unheard(unwatched & failing, others)
 
 
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:

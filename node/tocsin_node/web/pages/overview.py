@@ -20,7 +20,7 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, workers, alarms, stalls, unheard = await asyncio.gather(
+    summary, workers, alarms, stalls, groups = await asyncio.gather(
         view.scan(request),
         list_workers(view),
         _alarms(view),
@@ -28,11 +28,10 @@ async def overview(view: View) -> Response:
         list_stalls(view, request.parent, notifications=True),
     )
     reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
-    unwatched = [group for group in unheard if group.stall.kind == "unwatched"]
-    undelivered = attention.undelivered(unheard, reported)
+    unheard = attention.unheard(summary, groups, reported)
     reported |= {
         group.stall.subject
-        for group in undelivered
+        for group in unheard.others
         if group.stall.kind == "no_sender"
         and group.job_count >= summary.queue_jobs.get(group.stall.subject, 0)
     }
@@ -49,8 +48,7 @@ async def overview(view: View) -> Response:
         unserved=unserved,
         alarms=alarms,
         listed=listed,
-        unwatched=unwatched,
-        undelivered=undelivered,
+        unheard=unheard,
     )
 
 
