@@ -32,6 +32,15 @@ def test_a_file_is_read_in_any_usual_encoding(tmp_path, encoding):
     assert read_queue_map(tmp_path / "queues.yaml") == PLACEMENTS
 
 
+def test_the_map_in_the_guide():
+    guide = (Path(__file__).parents[2] / "docs/guide/kubernetes.md").read_text()
+    (block,) = (each for each in guide.split("```") if each.startswith("yaml\nqueues:"))
+    assert parse_queue_map(block.removeprefix("yaml"), "guide") == {
+        "billing": Placement("billing", "reports"),
+        "search": Placement("search", "default"),
+    }
+
+
 def test_a_written_map_reads_back():
     assert parse_queue_map(yaml.safe_dump(queue_map_document(PLACEMENTS)), "map") == PLACEMENTS
 
