@@ -78,7 +78,11 @@ def test_a_cron_job_becomes_a_job_file(imported):
         "retry_max": "10m",
         "attempt_timeout": "31d",
         "kubernetes": {"metadata": POD["metadata"], "spec": spec},
-        "labels": {"imported-from": "kubernetes"},
+        "labels": {
+            "kubernetes-namespace": "billing",
+            "kubernetes-cronjob": "report",
+            "imported-from": "kubernetes",
+        },
     }
     (document,) = read_documents({"f": Path(job["file"]).read_text()})
     assert json.loads(document.job.payload)["spec"] == spec
@@ -123,17 +127,22 @@ def exits(action, *codes, operator="In"):
     return {"action": action, "onExitCodes": {"operator": operator, "values": list(codes)}}
 
 
+def disrupted(action):
+    return {"action": action, "onPodConditions": [{"type": "DisruptionTarget"}]}
+
+
 INDEXED = {"completionMode": "Indexed", "completions": 4, "parallelism": 2}
 
 
 @pytest.mark.parametrize(
     ("source", "verdict", "keys"),
     [
-        (cron_job(concurrencyPolicy=None), "same", {"overlap": "allow"}),
+        (cron_job(concurrencyPolicy=None), "different", {"overlap": "allow"}),
+        (cron_job(concurrencyPolicy=None, schedule="0 0 31 2 *"), "same", {"overlap": "allow"}),
         (cron_job(concurrencyPolicy="Replace"), "different", {"overlap": "cancel_running"}),
         (cron_job(suspend=True), "same", {"paused": True}),
         (cron_job(startingDeadlineSeconds=90), "different", {"start_deadline": "1m30s"}),
-        (cron_job(failedJobsHistoryLimit=1), "different", {"keep_runs": None}),
+        (cron_job(failedJobsHistoryLimit=1), "same", {"keep_runs": None}),
         (cron_job(schedule="0 0 31 2 *", timeZone=None), "same", {"cron": None, "tz": None}),
         (cron_job(schedule="*/90 0 */1 * MON"), "same", {"cron": "0 0 * * 1"}),
         (cron_job(schedule="CRON_TZ=Asia/Tokyo @daily"), "same", {"tz": "Asia/Tokyo"}),
@@ -159,6 +168,12 @@ INDEXED = {"completionMode": "Indexed", "completions": 4, "parallelism": 2}
             {"non_retryable": ["exit-code-137", "out-of-memory"]},
         ),
         (rules(exits("Ignore", 2)), "different", {"non_retryable": None}),
+        (rules(disrupted("Ignore")), "same", {"uncounted_drains": 100, "non_retryable": None}),
+        (
+            rules(disrupted("FailJob"), disrupted("Ignore")),
+            "same",
+            {"uncounted_drains": None, "non_retryable": ["evicted"]},
+        ),
         (TEXT.replace("Never", "OnFailure"), "different", {"max_attempts": 3}),
         (TEXT.replace("automountServiceAccountToken: no", "hostPID: true"), "different", {}),
     ],
@@ -167,6 +182,15 @@ def test_settings_are_translated(imported, source, verdict, keys):
     (job,) = imported(source)
     assert job["verdict"] == verdict, job["settings"]
     assert {key: job["keys"].get(key) for key in keys} == keys
+
+
+@pytest.mark.parametrize("deadline", [None, 3600])
+def test_the_pods_after_a_workers_outage_are_reported_with_a_remedy(imported, deadline):
+    (job,) = imported(cron_job(concurrencyPolicy="Allow", startingDeadlineSeconds=deadline))
+    (finding,) = [each for each in job["settings"] if each["setting"] == "concurrencyPolicy: Allow"]
+    assert finding["verdict"] == "different"
+    assert "missed times start together" in finding["detail"]
+    assert "overlap: queue_one" in finding["detail"]
 
 
 def test_the_pods_of_an_indexed_job_keep_their_index(imported):
@@ -187,7 +211,7 @@ def test_the_pods_of_an_indexed_job_keep_their_index(imported):
         (cron_job({"managedBy": "a/b"}), "spec.jobTemplate.spec.managedBy", "remove it"),
         (rules(exits("FailJob", 1, operator="NotIn")), "podFailurePolicy.rules[0]", "operator In"),
         (TEXT.replace("name: report", "name: a;ls", 1), "metadata.name", "not a Kubernetes name"),
-        (TEXT.replace("  timeZone", "  schedule: x\n  timeZone"), "spec.schedule", "again"),
+        (TEXT + "spec: {}\n", "spec", "again"),
     ],
 )
 def test_a_refusal_says_what_to_do(imported, source, setting, advice):

@@ -11,6 +11,8 @@ from datetime import timedelta
 # In a word of `OldJob.back`, this stands for the instant up to which Tocsin has handled the job's
 # times, such as 2027-01-01T00:00:00Z. No real argument can contain a null character.
 PAUSED_AT = "\0paused-at\0"
+# In `OldJob.started`, this word stands for the last time that the old scheduler must run.
+LAST_TIME = "\0last-time\0"
 PROBE_TIMEOUT_S = 60
 
 _ERROR_CHARS_MAX = 300
@@ -24,7 +26,9 @@ class OldJob:
 
     Attributes:
         stop: The commands that stop it. Each runs only if the previous one succeeded.
+        started: A command that succeeds once the old scheduler has started LAST_TIME.
         back: The commands that start it again, without repeating a time that Tocsin ran.
+        never_repeats: `back` never repeats a time, however long ago PAUSED_AT is.
         back_by_hand: What to do instead, if no command can start it.
         probe: Identifies it to the source's probe.
         delay: How long after a nominal time the old scheduler may take to start the run.
@@ -33,7 +37,9 @@ class OldJob:
     """
 
     stop: Sequence[Command] = ()
+    started: Command = ()
     back: Sequence[Command] = ()
+    never_repeats: bool = False
     back_by_hand: str = "start it again in the old scheduler"
     probe: Mapping[str, str] = field(default_factory=dict)
     delay: timedelta = timedelta(seconds=10)

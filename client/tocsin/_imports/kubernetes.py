@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from tocsin._imports import kubernetes_schedule
+from tocsin._imports import kubernetes_handover, kubernetes_schedule
 from tocsin._imports.job_files import job_names
 from tocsin._imports.kubernetes_files import Manifest
+from tocsin._imports.kubernetes_origin import Origin
 from tocsin._imports.report import LEASE, LONGEST_ATTEMPT, Imported, Refusal
 from tocsin._input.tree import join, shown
 from tocsin._specs.errors import SpecError
@@ -21,8 +22,11 @@ from tocsin.workers.kubernetes_payload import KubernetesPayloadError, template_b
 
 ATTEMPTS_MAX = 1_000
 DEFAULT_BACKOFF_LIMIT = 6
+UNCOUNTED_MAX = 100
+NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+_UID = re.compile(r"[0-9a-f-]{36}")
 _EXPECTED = {str: "text", int: "a whole number", bool: "true or false", dict: "a mapping"}
 _LIVE_STATE = (
     "creationTimestamp",
@@ -33,6 +37,7 @@ _LIVE_STATE = (
     "uid",
 )
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+_NO_HISTORY = "Tocsin deletes a finished Job, and keeps its run and log; see keep_runs"
 
 
 @dataclass(frozen=True)
@@ -46,10 +51,6 @@ class Target:
     def queue(self) -> str:
         account = "" if self.service_account == "default" else f"_{self.service_account}"
         return job_names([f"kubernetes{self.namespace and '.'}{self.namespace}{account}"])[0]
-
-    def worker_options(self) -> str:
-        namespace = self.namespace or "NAMESPACE"
-        return f"--kube-namespace {namespace} --service-account {self.service_account}"
 
 
 class _Section:
@@ -67,7 +68,8 @@ class _Section:
             return default
         if type(value) is not kind or (type(value) is int and not 0 <= value < 2**32):
             expected = _EXPECTED.get(kind, "a list")
-            self._result.refuse(join(self._path, key), f"got {shown(value)}; write {expected}")
+            detail, cause = f"got {shown(value)}; write {expected}", f"wrong type; write {expected}"
+            self._result.refuse(join(self._path, key), detail, cause=cause)
             return default
         return value
 
@@ -82,16 +84,21 @@ class _Section:
             )
 
 
-def translate(manifest: Manifest, file: str, zone: str | None) -> tuple[Imported, Target]:
-    """`zone` is the controller's time zone, for a CronJob that names none."""
+def translate(
+    manifest: Manifest, file: str, zone: str | None, namespace: str = ""
+) -> tuple[Imported, Target]:
+    """`zone` and `namespace` are for a CronJob that names none. The zone is the controller's."""
     result = Imported("unnamed", f"{file}:{manifest.line}")
     for fault in manifest.faults:
         result.refuse(fault.path or "YAML", f"{fault.message} (line {fault.line})")
+    for fault in manifest.repeated:
+        cause = "a key is repeated; the last value applies, as in kubectl"
+        result.bookkeeping(fault.path, f"{cause} (line {fault.line})", cause=cause)
     root = _Section(result, "", manifest.value)
     root.take("kind", str)
     if (version := root.take("apiVersion", str, "batch/v1")) not in ("batch/v1", "batch/v1beta1"):
         result.refuse(f"apiVersion: {version}", "not a Kubernetes CronJob; expected batch/v1")
-    namespace = _identity(result, root)
+    namespace = _identity(result, root, namespace)
     spec = root.section("spec")
     _schedule(result, spec, zone)
     _policies(result, spec)
@@ -104,8 +111,9 @@ def translate(manifest: Manifest, file: str, zone: str | None) -> tuple[Imported
     _other_job_settings(result, job)
     for section in (root, spec, job_template, job):
         section.close()
-    if "kubernetes" in result.job:  # The long part of the file comes last.
-        result.job |= {"kubernetes": result.job.pop("kubernetes")}
+    for key in ("kubernetes", "labels"):  # The settings come before these in the file.
+        if key in result.job:
+            result.job[key] = result.job.pop(key)
     return result, target
 
 
@@ -117,24 +125,30 @@ def _refusing(result: Imported, setting: str) -> Iterator[None]:
         result.refuse(setting, str(error))
 
 
-def _checked_name(result: Imported, setting: str, name: str) -> str:
+def _checked_name(result: Imported, setting: str, name: str, form: re.Pattern[str] = _NAME) -> str:
     """Names appear in the commands that the report prints."""
-    if _NAME.fullmatch(name):
+    if form.fullmatch(name):
         return name
     fix = "render the template first" if "{{" in name or "$" in name else "correct it"
-    result.refuse(setting, f"{shown(name)} is not a Kubernetes name; {fix}")
+    result.refuse(
+        setting,
+        f"{shown(name)} is not a Kubernetes name; {fix}",
+        cause=f"not a Kubernetes name; {fix}",
+    )
     return ""
 
 
-def _identity(result: Imported, root: _Section) -> str:
+def _identity(result: Imported, root: _Section, default_namespace: str) -> str:
     """Reads `metadata`, and returns the namespace."""
     metadata = root.section("metadata")
     name = metadata.take("name", str, "")
     result.name = _checked_name(result, "metadata.name", name) or name[:63] or "unnamed"
-    if namespace := metadata.take("namespace", str, ""):
-        namespace = _checked_name(result, "metadata.namespace", namespace)
-    where = f" -n {namespace}" if namespace else ""
-    result.stop = f"""kubectl{where} patch cronjob {name} -p '{{"spec":{{"suspend":true}}}}'"""
+    namespace = _namespace(result, metadata.take("namespace", str, ""), default_namespace)
+    origin, uid = Origin(namespace, result.name), str(metadata.rest.get("uid"))
+    result.job["labels"] = origin.labels()
+    result.old = kubernetes_handover.old_job(origin, uid if _UID.fullmatch(uid) else "")
+    patch = """'{"spec":{"suspend":true}}'"""
+    result.stop = f"kubectl -n {namespace or 'NAMESPACE'} patch cronjob {name} -p {patch}"
     live = [key for key in _LIVE_STATE if metadata.rest.pop(key, None) is not None]
     if root.rest.pop("status", None):
         live.append("status")
@@ -144,14 +158,25 @@ def _identity(result: Imported, root: _Section) -> str:
     annotations.pop(_LAST_APPLIED, None)
     for key, pairs in (("labels", metadata.take("labels", dict)), ("annotations", annotations)):
         if pairs:
-            result.different(f"metadata.{key}", "not copied; those of the templates are")
+            result.bookkeeping(f"metadata.{key}", "not copied; those of the templates are")
     for key in ("ownerReferences", "finalizers"):
         if metadata.take(key, list):
             result.different(
                 f"metadata.{key}", "a controller manages this CronJob; stop it there as well"
             )
     metadata.close()
-    return str(namespace)
+    return namespace
+
+
+def _namespace(result: Imported, own: str, default: str) -> str:
+    if own:
+        return _checked_name(result, "metadata.namespace", own, NAMESPACE)
+    setting = "metadata.namespace: unset"
+    if default:
+        result.same(setting, f"{default}, from --kube-namespace")
+    else:
+        result.different(setting, "where its pods run is unknown; name it with --kube-namespace")
+    return default
 
 
 def _schedule(result: Imported, spec: _Section, controller_zone: str | None) -> None:
@@ -164,7 +189,9 @@ def _schedule(result: Imported, spec: _Section, controller_zone: str | None) -> 
         if "cron" not in keys:
             if keys:
                 how = "counted from --start or the job's creation, not from the CronJob's last run"
-                result.different(setting, f"every: {keys['every']}, {how}")
+                result.different(
+                    setting, f"every: {keys['every']}, {how}", cause=f"@every is {how}"
+                )
             else:
                 result.same(setting, "that date never comes, so the job runs only when triggered")
             if own_zone:
@@ -192,7 +219,14 @@ def _policies(result: Imported, spec: _Section) -> None:
     setting = f"concurrencyPolicy: {policy or 'unset'}"
     if policy in (None, "Allow"):
         result.job["overlap"] = "allow"
-        result.same(setting, "overlap: allow")
+        if "cron" in result.job or "every" in result.job:
+            result.different(
+                setting,
+                "overlap: allow; after a worker's outage the missed times start together, not only "
+                "the latest; set overlap: queue_one, or a start_deadline below the period",
+            )
+        else:
+            result.same(setting, "overlap: allow")
     elif policy == "Forbid":
         result.job["overlap"] = "queue_one"
         result.same(setting, "overlap: queue_one; one blocked time runs when the active run ends")
@@ -210,6 +244,7 @@ def _policies(result: Imported, spec: _Section) -> None:
         result.different(
             f"startingDeadlineSeconds: {deadline}",
             f"start_deadline: {_duration(deadline)}, which includes the wait for a worker{short}",
+            cause=f"start_deadline includes the wait for a worker{short}",
         )
     if suspend := spec.take("suspend", bool):
         result.job["paused"] = True
@@ -218,7 +253,7 @@ def _policies(result: Imported, spec: _Section) -> None:
         result.same("suspend: false", "not paused")
     for key in ("successfulJobsHistoryLimit", "failedJobsHistoryLimit"):
         if (limit := spec.take(key, int)) is not None:
-            result.different(f"{key}: {limit}", "Tocsin keeps runs instead of Jobs; see keep_runs")
+            result.bookkeeping(f"{key}: {limit}", _NO_HISTORY)
 
 
 def _pod(result: Imported, namespace: str, job_metadata: _Section, template: _Section) -> Target:
@@ -232,7 +267,9 @@ def _pod(result: Imported, namespace: str, job_metadata: _Section, template: _Se
             if pairs := section.take(key, dict):
                 metadata[key] = metadata.get(key, {}) | pairs
                 if name == "jobTemplate":
-                    result.different(f"{name}.metadata.{key}", "set on the pod as well as the Job")
+                    result.bookkeeping(
+                        f"{name}.metadata.{key}", "set on the pod as well as the Job"
+                    )
         for key in ("name", "generateName", "namespace"):
             if section.take(key, str):
                 result.same(f"{name}.metadata.{key}", "Kubernetes ignores it too")
@@ -249,17 +286,23 @@ def _pod(result: Imported, namespace: str, job_metadata: _Section, template: _Se
         )
     else:
         result.refuse("restartPolicy", f"got {shown(restart)}; write Never or OnFailure")
-    account = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"
-    target = Target(namespace, _checked_name(result, "serviceAccountName", str(account)))
+    account = account_of(spec)
+    target = Target(namespace, _checked_name(result, "serviceAccountName", account))
     result.job["queue"] = target.queue
     with _refusing(result, "template"):
         pod = {"metadata": metadata, "spec": spec} if metadata else {"spec": spec}
         template_bytes(pod)
         result.job["kubernetes"] = pod
-        result.same("template", f"copied, for a worker with {target.worker_options()}")
+        where = f"in the namespace {namespace} " if namespace else ""
+        result.same("template", f"copied; its pods run {where}as the account {account}")
     if re.search(r'"hostPath": \{|"(privileged|host(Network|PID|IPC))": true', json.dumps(spec)):
         result.different("template", "has host access, which Pod Security baseline would refuse")
     return target
+
+
+def account_of(pod_spec: dict[str, Any]) -> str:
+    """The service account that a pod runs as."""
+    return str(pod_spec.get("serviceAccountName") or pod_spec.get("serviceAccount") or "default")
 
 
 def _retries(result: Imported, job: _Section) -> None:
@@ -275,7 +318,8 @@ def _retries(result: Imported, job: _Section) -> None:
     if attempts > ATTEMPTS_MAX:
         result.different(setting, f"max_attempts: {ATTEMPTS_MAX}, which is the most")
     elif is_shared:
-        result.different(setting, f"max_attempts: {attempts} for each part, not for all together")
+        how = "for each part, not for all together"
+        result.different(setting, f"max_attempts: {attempts} {how}", cause=f"attempts count {how}")
     else:
         result.same(setting, f"max_attempts: {attempts}")
     if attempts > 1:
@@ -294,8 +338,9 @@ def _retries(result: Imported, job: _Section) -> None:
             result.same(setting, f"attempt_timeout: {timeout}")
         else:
             result.job["non_retryable"] = ["timed-out"]
+            how = "limits each attempt, not all of them together"
             result.different(
-                setting, f"attempt_timeout: {timeout} limits each attempt, not all of them together"
+                setting, f"attempt_timeout: {timeout} {how}", cause=f"attempt_timeout {how}"
             )
 
 
@@ -316,9 +361,18 @@ def _failure_rules(result: Imported, job: _Section) -> None:
                 if is_exact:
                     result.same(setting, f"non_retryable: {', '.join(kinds)}")
                 else:
-                    result.different(setting, f"non_retryable: {', '.join(kinds)} of any container")
+                    result.different(
+                        setting,
+                        f"non_retryable: {', '.join(kinds)} of any container",
+                        cause="non_retryable applies to every container",
+                    )
             elif action == "Count":
                 result.same(setting, "the failure counts as an attempt")
+            elif action == "Ignore" and not kinds:
+                result.same(setting, "no failure reaches this rule")
+            elif action == "Ignore" and kinds == ["evicted"]:
+                result.job["uncounted_drains"] = UNCOUNTED_MAX
+                result.same(setting, f"uncounted_drains: {UNCOUNTED_MAX}, which is the most")
             elif action == "Ignore":
                 result.different(setting, "the failure counts as an attempt; raise max_attempts")
             else:
@@ -360,11 +414,12 @@ def _completions(result: Imported, job: _Section) -> None:
 
 def _parts(result: Imported, setting: str, count: int, parallel: int) -> None:
     result.job |= {"parts": count, "max_parallel": parallel}
-    result.different(
-        setting,
-        f"parts: {count}, max_parallel: {parallel} over all runs; pods get JOB_COMPLETION_INDEX "
-        "but no host name or annotation with the index; a failed part does not stop the others",
+    how = (
+        "over all runs; pods get JOB_COMPLETION_INDEX but no host name or annotation with the "
+        "index; a failed part does not stop the others"
     )
+    detail = f"parts: {count}, max_parallel: {parallel} {how}"
+    result.different(setting, detail, cause=f"parts, with max_parallel {how}")
     if result.job.pop("start_deadline", None):
         result.findings = [f for f in result.findings if "startingDeadline" not in f.setting]
         result.different(
@@ -381,9 +436,7 @@ def _other_job_settings(result: Imported, job: _Section) -> None:
     if "parts" in result.job and (most := job.take("maxFailedIndexes", int)) is not None:
         result.different(f"maxFailedIndexes: {most}", "all parts run, however many fail")
     if (ttl := job.take("ttlSecondsAfterFinished", int)) is not None:
-        result.different(
-            f"ttlSecondsAfterFinished: {ttl}", "the Job is deleted at once; Tocsin keeps its log"
-        )
+        result.bookkeeping(f"ttlSecondsAfterFinished: {ttl}", _NO_HISTORY)
     if replacement := job.take("podReplacementPolicy", str):
         verdict = result.same if replacement == "Failed" else result.different
         verdict(f"podReplacementPolicy: {replacement}", "a retry waits until the old pod is gone")

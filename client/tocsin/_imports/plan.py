@@ -77,7 +77,9 @@ def _step(keys: dict[str, Any]) -> Step:
         paused=bool(keys["paused"]),
         old=OldJob(
             stop=[list(map(_text, command)) for command in old["stop"]],
+            started=list(map(_text, old["started"])),
             back=[list(map(_text, command)) for command in old["back"]],
+            never_repeats=bool(old["never_repeats"]),
             back_by_hand=_text(old["back_by_hand"]),
             probe={key: _text(value) for key, value in old["probe"].items()},
             delay=timedelta(seconds=old["delay"]),

@@ -9,8 +9,9 @@ import itertools
 import math
 import shlex
 from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
 
-from tocsin._imports.handover import PAUSED_AT, Command, OldJob
+from tocsin._imports.handover import LAST_TIME, PAUSED_AT, Command, OldJob
 from tocsin._imports.job_files import instant_text
 from tocsin._imports.plan import Step
 
@@ -18,6 +19,7 @@ STOP_FILE = "stop.sh"
 BACK_FILE = "back.sh"
 
 _COMBINED_MAX = 200  # jobs in one command
+_START_WAIT_MAX = timedelta(minutes=2)  # for an old scheduler that is behind
 
 _REPORTING = """\
 status=0
@@ -40,6 +42,12 @@ wait_until() {{
   echo "waiting until $2" >&2
   while [ "$(date +%s)" -lt "$1" ]; do sleep 1; done
 }}
+# await_start LIMIT COMMAND...: repeats the command until it succeeds or the limit has passed.
+await_start() {{
+  limit=$1; shift
+  [ "$waits" = yes ] || return 0
+  until "$@"; do [ "$(date +%s)" -lt "$limit" ] || return 1; sleep 1; done
+}}
 deadline() {{
   [ "$(date +%s)" -lt "$1" ] || problem "$3" "both schedulers may have run the times since $2"
 }}
@@ -53,15 +61,16 @@ _BACK = f"""\
 {_REPORTING}"""
 
 
-def stop_script(steps: Sequence[Step]) -> str:
+def stop_script(steps: Sequence[Step], functions: str = "") -> str:
     """Jobs that were already off in the old scheduler have no step."""
-    parts = [_STOP]
+    parts = [_STOP + functions]
     active = by_deadline([step for step in steps if not step.paused])
     for group in _groups(active, lambda old: old.stop):
         step, jobs = group[0], _jobs(group)
         lines = []
         if stop_time := max(filter(None, (each.stop_time for each in group)), default=None):
             lines.append(f"wait_until {int(stop_time.timestamp())} {instant_text(stop_time)}")
+        lines += filter(None, map(_await_start, group))
         if step.old.stop:
             commands = _commands(step.old.stop, [each.old.stop[0][-1] for each in group[1:]])
             lines.append(f"{commands} ||\n  problem {jobs} 'not stopped'")
@@ -74,16 +83,28 @@ def stop_script(steps: Sequence[Step]) -> str:
     return "\n".join([*parts, 'exit "$status"\n'])
 
 
-def back_script(steps: Sequence[Step]) -> str:
+def _await_start(step: Step) -> str:
+    """Stopping a job before its scheduler has started its last time would lose that time."""
+    if not (step.old.started and step.last_time and step.deadline):
+        return ""
+    last = instant_text(step.last_time)
+    limit = step.last_time + min((step.deadline - step.last_time) / 2, _START_WAIT_MAX)
+    words = " ".join(last if word == LAST_TIME else _word(word) for word in step.old.started)
+    why = f"the run for {last} has not started; trigger the new job if it is needed"
+    return f"await_start {int(limit.timestamp())} {words} ||\n  problem {_jobs([step])} '{why}'"
+
+
+def back_script(steps: Sequence[Step], functions: str = "") -> str:
     """Jobs that were already off in the old scheduler are paused, and stay off there."""
     active = by_deadline([step for step in steps if not step.paused])
     ordered = [*active, *(step for step in steps if step.paused)]
     if not ordered:
         return _BACK
     names = " \\\n  ".join(_word(step.job) for step in ordered)
+    exact = " --exact" if all(step.old.never_repeats for step in ordered) else ""
     parts = [
-        _BACK,
-        f'paused=$(tocsin import pause "$@" -o table -- \\\n  {names}\n) || {{\n'
+        _BACK + functions,
+        f'paused=$(tocsin import pause{exact} "$@" -o table -- \\\n  {names}\n) || {{\n'
         "  echo 'no old job was started, but some new ones may be paused; run this again' >&2\n"
         "  exit 1\n}\n"
         "# Each job's name, and the instant up to which Tocsin has handled its times.\n"

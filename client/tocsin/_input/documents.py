@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +22,7 @@ from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join, shown
 TEXT_CHARS_MAX = 1024 * 1024  # of a file with one document
 DEPTH_MAX = 100
 VALUES_MAX = 250_000  # in one definition; more than fit in the largest payload
+LIST_VALUES_MAX = 2_000_000  # in all items of a Kubernetes list
 # Aliases may expand to the first number plus one per character of the file, up to the second.
 ALIASED_VALUES_BASE = 1_000_000
 ALIASED_VALUES_MAX = 4_000_000
@@ -40,6 +41,7 @@ class Parsed:
     node: Node
     faults: list[Fault]
     warnings: list[Fault]
+    repeated: Sequence[Fault] = ()  # the repeated keys of a Kubernetes manifest
 
     def errors(self) -> str:
         """The faults as one message, with their lines."""
@@ -84,10 +86,15 @@ def read_document(text: str) -> Parsed:
     return found[0] if found else Parsed(nothing, [], [])
 
 
-def definitions(text: str, *, split_lists: bool = True, is_json: bool = False) -> Iterator[Parsed]:
+def definitions(
+    text: str, *, split_lists: bool = True, is_json: bool = False, is_kubernetes: bool = False
+) -> Iterator[Parsed]:
     """Yields each non-empty document, or each item of a document that is a list.
 
     With `is_json`, text that no parser accepts gets the JSON parser's error.
+
+    With `is_kubernetes`, the limits apply to each of a document's `items`. A repeated key has its
+    last value, as in kubectl, except at the top level, where it suggests a missing `---`.
 
     Raises:
         DocumentError: after the definitions that precede the error.
@@ -97,8 +104,10 @@ def definitions(text: str, *, split_lists: bool = True, is_json: bool = False) -
     failure: Exception | None = None
     for events in _parsers(text):
         try:
-            composed = _Composer(events, text, invalid_bytes=invalid > 0).definitions(split_lists)
-            for parsed in itertools.islice(composed, count, None):
+            composer = _Composer(
+                events, text, invalid_bytes=invalid > 0, is_kubernetes=is_kubernetes
+            )
+            for parsed in itertools.islice(composer.definitions(split_lists), count, None):
                 count += 1
                 yield parsed
             return
@@ -151,10 +160,13 @@ def _syntax_error(text: str, error: Exception | None) -> DocumentError:
 class _Composer:
     """Builds nodes from parser events."""
 
-    def __init__(self, events: Iterator[Any], source: str, *, invalid_bytes: bool) -> None:
+    def __init__(
+        self, events: Iterator[Any], source: str, *, invalid_bytes: bool, is_kubernetes: bool
+    ) -> None:
         self._source = source
         self._events = events
         self._invalid_bytes = invalid_bytes
+        self._is_kubernetes = is_kubernetes
         self._anchors: dict[str, tuple[Node, int, int]] = {}  # node, values, levels
         self._aliased = 0
         self._aliased_max = min(ALIASED_VALUES_BASE + len(source), ALIASED_VALUES_MAX)
@@ -163,6 +175,8 @@ class _Composer:
         self._path: list[str | int] = []
         self._faults: list[Fault] = []
         self._warnings: list[Fault] = []
+        self._repeated: list[Fault] = []
+        self._begin_item()
 
     def definitions(self, split_lists: bool) -> Iterator[Parsed]:
         for event in self._events:
@@ -172,10 +186,17 @@ class _Composer:
             first = next(self._events)
             is_list = isinstance(first, yaml.SequenceStartEvent) and first.tag in _TAGS
             for start in self._children() if split_lists and is_list else [first]:
-                self._values, self._faults, self._warnings = 0, [], []
+                self._values, self._faults, self._warnings, self._repeated = 0, [], [], []
+                self._begin_item()
                 node = self._node(start)
                 if self._faults or not (node.plain and node.tree() is None):
-                    yield Parsed(node, self._faults, self._warnings)
+                    yield Parsed(node, self._faults, self._warnings, self._repeated)
+
+    def _begin_item(self) -> None:
+        """Sets the limits for a definition, or for the next item of a Kubernetes list."""
+        self._values_max = min(self._values + VALUES_MAX, LIST_VALUES_MAX)
+        self._faults_max = len(self._faults) + FAULTS_MAX
+        self._repeated_max = len(self._repeated) + FAULTS_MAX
 
     def _children(self) -> Iterator[Any]:
         for event in self._events:
@@ -224,6 +245,8 @@ class _Composer:
             self._warnings.append(Fault(self._where(), f"{message}; {_QUOTE}", line))
 
     def _child(self, step: str | int, event: Any) -> Node:
+        if self._is_kubernetes and self._path == ["items"] and isinstance(step, int):
+            self._begin_item()
         self._path.append(step)
         node = self._node(event)
         self._path.pop()
@@ -248,6 +271,10 @@ class _Composer:
                     merged.update(source)
             elif not self._path and name.startswith("x-") and start.anchor is not None:
                 has_template = True
+            elif name in own and self._is_kubernetes and self._path:
+                if len(self._repeated) < self._repeated_max:
+                    self._repeated.append(Fault(self._where(name), "repeated", key.line))
+                own[name] = value
             elif name in own:
                 message = f"got the key again after line {own[name].line}, expected it once"
                 self._fault(message, key.line, name)
@@ -282,7 +309,10 @@ class _Composer:
         self._deepest = max(self._deepest, len(self._path) + levels)
         if self._deepest > DEPTH_MAX:
             raise DocumentError(f"nested too deeply; the limit is {DEPTH_MAX} levels", line)
-        if self._values > VALUES_MAX:
+        if self._values > self._values_max:
+            if self._values_max == LIST_VALUES_MAX:
+                limit = f"{LIST_VALUES_MAX:,} values; split it, for example by namespace"
+                raise DocumentError(f"list too large; the limit is {limit}", line)
             raise DocumentError(f"definition too large; the limit is {VALUES_MAX:,} values", line)
 
     def _count_aliased(self, values: int, line: int) -> None:
@@ -292,7 +322,7 @@ class _Composer:
             raise DocumentError(f"aliases expand too far; the limit is {limit}", line)
 
     def _fault(self, message: str, line: int, key: str = "") -> None:
-        if len(self._faults) <= FAULTS_MAX:
+        if len(self._faults) <= self._faults_max:
             self._faults.append(Fault(self._where(key), message, line))
 
     def _where(self, key: str = "") -> str:

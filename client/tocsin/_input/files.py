@@ -7,7 +7,7 @@ import contextlib
 import os
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -25,6 +25,8 @@ _BYTE_ORDER_MARKS = (
 )
 _YAML_SUFFIXES = (".yaml", ".yml")
 _COMMENT = re.compile(rb"#.*")
+
+Unreadable = Callable[[str, str], None]  # takes a path, and why it cannot be read
 
 
 class FileError(ValueError):
@@ -127,10 +129,17 @@ class Listing:
     ignored: list[str] = field(default_factory=list)
 
 
-def list_files(paths: Sequence[str], *, recursive: bool, suffixes: tuple[str, ...] = ()) -> Listing:
+def list_files(
+    paths: Sequence[str],
+    *,
+    recursive: bool,
+    suffixes: tuple[str, ...] = (),
+    unreadable: Unreadable | None = None,
+) -> Listing:
     """Replaces each folder with its YAML files and its files with one of `suffixes`.
 
-    With `recursive`, subfolders, JSON files and upper-case suffixes count too.
+    With `recursive`, subfolders, JSON files and upper-case suffixes count too. A subfolder that
+    cannot be read is an error, unless there is an `unreadable` to pass it to.
     """
     listing = Listing()
     suffixes += _YAML_SUFFIXES
@@ -139,7 +148,8 @@ def list_files(paths: Sequence[str], *, recursive: bool, suffixes: tuple[str, ..
             listing.files.append(name)
             continue
         before = len(listing.files)
-        for path in _walk(Path(name), set()) if recursive else folder_entries(Path(name)):
+        folder = Path(name)
+        for path in _walk(folder, set(), unreadable) if recursive else folder_entries(folder):
             if path.is_dir():
                 group = listing.ignored if path.name.startswith(".") else listing.skipped
             elif path.name.endswith(suffixes):
@@ -167,11 +177,16 @@ def folder_entries(folder: Path) -> list[Path]:
         raise FileError(folder, str(error.strerror)) from error
 
 
-def _walk(folder: Path, visited: set[Path]) -> Iterator[Path]:
+def _walk(folder: Path, visited: set[Path], unreadable: Unreadable | None) -> Iterator[Path]:
     """Yields files and hidden folders. Links are followed, and each folder is entered once."""
     visited.add(folder.resolve())
     for path in folder_entries(folder):
         if not path.is_dir() or path.name.startswith("."):
             yield path
         elif path.resolve() not in visited:
-            yield from _walk(path, visited)
+            try:
+                yield from _walk(path, visited, unreadable)
+            except FileError as error:
+                if unreadable is None:
+                    raise
+                unreadable(str(path), error.reason)

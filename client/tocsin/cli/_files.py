@@ -40,10 +40,14 @@ def read_text(name: str, kind: str = "an input file", limit: int = files.FILE_BY
 
 @file_errors()
 def list_files(
-    paths: Sequence[str], *, recursive: bool, suffixes: tuple[str, ...] = ()
+    paths: Sequence[str],
+    *,
+    recursive: bool,
+    suffixes: tuple[str, ...] = (),
+    unreadable: files.Unreadable | None = None,
 ) -> files.Listing:
     """Expands folders, and prints the entries that are left out."""
-    listing = files.list_files(paths, recursive=recursive, suffixes=suffixes)
+    listing = files.list_files(paths, recursive=recursive, suffixes=suffixes, unreadable=unreadable)
     if listing.skipped:
         warn([f"skipped {', '.join(listing.skipped)}; pass --recursive to read them"])
     if ignored := [name for name in listing.ignored if Path(name).name != HANDOVER_FOLDER]:

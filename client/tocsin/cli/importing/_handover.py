@@ -26,7 +26,7 @@ _MINUTE = timedelta(minutes=1)
 
 @file_errors()
 def files(
-    source: str, results: Sequence[Result], folder: Path, start: datetime | None
+    source: str, results: Sequence[Result], folder: Path, start: datetime | None, functions: str
 ) -> dict[str, str]:
     """The plan and its scripts. They include earlier imports whose job files are still there."""
     now = datetime.now(UTC).replace(microsecond=0)
@@ -39,8 +39,8 @@ def files(
                 steps.append(step)
     return {
         plan.FILE: Plan(source, steps).text(),
-        scripts.STOP_FILE: scripts.stop_script(steps),
-        scripts.BACK_FILE: scripts.back_script(steps),
+        scripts.STOP_FILE: scripts.stop_script(steps, functions),
+        scripts.BACK_FILE: scripts.back_script(steps, functions),
     }
 
 

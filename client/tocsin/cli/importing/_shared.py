@@ -124,6 +124,7 @@ def finish(
     notes: Sequence[str] = (),
     skipped: SkippedFiles | None = None,
     extra_files: Mapping[str, str] | None = None,
+    shell_functions: str = "",
 ) -> None:
     """Validates the jobs, writes their files, and prints the report and the handover steps.
 
@@ -132,6 +133,7 @@ def finish(
         options: The values of `import_options`. A `tz` among them applies to `--start`.
         notes: What applies to all jobs, such as which worker to start.
         extra_files: The text of further files for the handover folder, by name.
+        shell_functions: Definitions for the handover's scripts, which an `OldJob` may call.
     """
     left_out = skipped.reasons if skipped else {}
     _note_skipped(left_out)
@@ -159,7 +161,7 @@ def finish(
     if written:
         files = {
             **(extra_files or {}),
-            **_handover.files(source, accepted, folder, start),
+            **_handover.files(source, accepted, folder, start, shell_functions),
             _report.FILE: _report.file_text(results, left_out),
         }
         _write(accepted, options["out"], folder, files, force=options["force"])

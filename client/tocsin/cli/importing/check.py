@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal
 
 import click
 
-from tocsin._imports import plan
+from tocsin._imports import kubernetes_handover, plan
 from tocsin._imports.handover import OldState, Probe, ProbeError
 from tocsin._imports.plan import Plan, Step
 from tocsin._imports.report import LABEL
@@ -31,7 +31,7 @@ Outcome = Literal["ok", "both", "neither", "old", "tocsin", "unknown"]
 
 EXIT_NOT_CONFIRMED = 9  # as for `tocsin job diff`
 
-_PROBES: dict[str, Probe] = {}
+_PROBES: dict[str, Probe] = {"kubernetes": kubernetes_handover.probe}
 _MEANINGS: dict[Outcome, str] = {
     "ok": "ok",
     "both": "run by both",

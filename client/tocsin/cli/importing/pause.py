@@ -20,9 +20,12 @@ if TYPE_CHECKING:
 
 @click.command(short_help="Pause imported jobs, as the first step of back.sh.")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.option(
+    "--exact", is_flag=True, help="For a job that is already paused, print when it was paused."
+)
 @global_options
 @pass_settings
-def pause(settings: Settings, /, *, names: Sequence[str]) -> None:
+def pause(settings: Settings, /, *, names: Sequence[str], exact: bool) -> None:
     """Pause jobs, and print the instant up to which Tocsin has handled the times of each.
 
     An import's back.sh runs this, so that the old scheduler continues from that instant. For a job
@@ -33,7 +36,7 @@ def pause(settings: Settings, /, *, names: Sequence[str]) -> None:
       tocsin import pause default/backup
     """
     with settings.client() as client:
-        times = {name: instant_text(_pause(client, name)) for name in names}
+        times = {name: instant_text(_pause(client, name, exact=exact)) for name in names}
     _output.show_object(
         settings,
         lambda: {"jobs": [{"job": name, "handledTime": time} for name, time in times.items()]},
@@ -42,19 +45,20 @@ def pause(settings: Settings, /, *, names: Sequence[str]) -> None:
     )
 
 
-def _pause(client: Client, name: str) -> datetime:
+def _pause(client: Client, name: str, *, exact: bool) -> datetime:
     now = datetime.now(UTC)
     try:
         job = client.get_job(name)
     except NotFound:
         _output.note(f"warning: {name} does not exist in this cluster")
         return now
-    if job.paused and job.resume_time is None:
+    if not job.paused or job.resume_time is not None:
+        job = client.pause_job(name, note="handed back to the old scheduler")
+    elif not exact:
         # The old scheduler may have run it since, and an earlier instant would repeat that run.
         if job.occurrence_run_count:
             _output.note(f"warning: {name} was already paused; the times since then are left out")
         return now
-    job = client.pause_job(name, note="handed back to the old scheduler")
     handled = job.mark_time or job.create_time or now
     starts = [each.start_time for each in job.schedules if not isinstance(each, At)]
     if first := min(filter(None, starts), default=None):

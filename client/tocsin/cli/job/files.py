@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._imports import kubernetes_origin
 from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
@@ -151,6 +152,7 @@ def apply(
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
         replaced = _replaced_by_imports(client, edits) + _owned_by_code(client, edits)
+        replaced += _cron_job_conflicts(client, documents, obsolete)
         tried_only = dry_run or not valid
         if not tried_only:
             if obsolete:
@@ -231,7 +233,7 @@ def diff(
         ]
         edits = [each for each in answers if isinstance(each, Applied)]
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
-        for warning in _replaced_by_imports(client, edits):
+        for warning in _replaced_by_imports(client, edits) + _cron_job_conflicts(client, read.good):
             _output.note(warning)
     if settings.output in ("json", "yaml"):
         _output.show_list(
@@ -412,6 +414,25 @@ def _replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str
                         "file replaces it; to keep both, import with --prefix"
                     )
     return warnings
+
+
+def _cron_job_conflicts(
+    client: Client, documents: Sequence[Document], pruned: Sequence[Job] = ()
+) -> list[str]:
+    """A warning for each CronJob with two jobs, and each job that changes its CronJob."""
+    if not any(kubernetes_origin.origin_of(document.job) for document in documents):
+        return []
+    warnings: list[str] = []
+    stored: dict[str, Job] = {}
+    try:
+        imported = client.list_jobs(filter=f"label.{IMPORT_LABEL}={kubernetes_origin.SOURCE}")
+        stored = {job.name: job for job in imported}
+    except TocsinError as error:
+        warnings.append(f"could not look for other jobs of the same CronJobs: {error}")
+    for job in pruned:
+        stored.pop(job.name, None)
+    warnings += kubernetes_origin.conflicts({each.name: each.job for each in documents}, stored)
+    return [f"warning: {warning}" for warning in warnings]
 
 
 def _owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
