@@ -1,12 +1,20 @@
 """Installed timers: where their settings are found, and their handover to Tocsin and back."""
 
+import asyncio
+import json
 import os
 import subprocess
+from datetime import UTC, datetime
 
 import pytest
+from click.testing import CliRunner
 
 from tests.imports.test_systemd import SERVICE, TIMER, load, one
 from tests.support.imports import findings
+from tocsin import Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.testing import Cluster
 
 __all__ = ["load", "one"]
 
@@ -95,3 +103,38 @@ def test_the_scripts_stop_by_deadline_and_go_back_without_a_repeat(run, programs
         "systemctl unmask a.timer",
         "systemctl start a.timer",
     ]
+
+
+@pytest.mark.slow
+async def test_the_check_confirms_only_what_it_can_see(run, programs, tmp_path):
+    async def tocsin(command):
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        return await asyncio.to_thread(CliRunner().invoke, cli, command.split(), obj=settings)
+
+    async def check(state, options=""):
+        lines = "LoadState={}\nActiveState={}\nUnitFileState={}\n".format(*state.split())
+        (tmp_path / "state").write_text(lines)
+        done = await tocsin(f"import check -o json {options}")
+        result = json.loads(done.stdout)["jobs"][0]["result"]
+        assert done.exit_code == (0 if result == "ok" else 9)
+        return result
+
+    on, off = "loaded active enabled", "loaded inactive disabled"
+    run(f"import systemd {ETC} --tz UTC", installed(ETC, "a"))
+    async with Cluster.embedded() as cluster:
+        assert (await check(on), await check(off)) == ("old", "neither")
+        await tocsin("job apply -f imported")
+        assert (await check(on), await check(off)) == ("both", "neither")
+        worker = Worker()
+        worker.add_handler("shell", lambda context, **_: None)
+        await cluster.serve(worker)
+        assert (await check(off), await check(off, "--back")) == ("ok", "tocsin")
+        for state in ("loaded inactive enabled", "not-found inactive -"):
+            assert await check(state) == "unknown"
+        await cluster.client.pause_queue("default")
+        assert await check(off) == "neither"
+        await cluster.client.resume_queue("default")
+        await cluster.advance(datetime(2027, 1, 2, 5, tzinfo=UTC))
+        name, time = (await tocsin("import pause default/a")).stdout.split()
+        assert (name, time[:10]) == ("default/a", "2027-01-02")
+        assert await check(on, "--back") == "ok"

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Literal
 
 import click
 
-from tocsin._imports import kubernetes_handover, plan
+from tocsin._imports import celery_rows, kubernetes_handover, plan
 from tocsin._imports.handover import OldState, Probe, ProbeError
 from tocsin._imports.plan import Plan, Step
 from tocsin._imports.report import LABEL
+from tocsin._imports.systemd import handover as systemd_handover
 from tocsin._input.files import folder_entries
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
@@ -31,7 +32,11 @@ Outcome = Literal["ok", "both", "neither", "old", "tocsin", "unknown"]
 
 EXIT_NOT_CONFIRMED = 9  # as for `tocsin job diff`
 
-_PROBES: dict[str, Probe] = {"kubernetes": kubernetes_handover.probe}
+_PROBES: dict[str, Probe] = {
+    "celery": celery_rows.probe,
+    "systemd": systemd_handover.probe,
+    "kubernetes": kubernetes_handover.probe,
+}
 _MEANINGS: dict[Outcome, str] = {
     "ok": "ok",
     "both": "run by both",
