@@ -239,13 +239,16 @@ async def test_a_pause_holds_if_asked_and_resume_says_what_starts(site, page, cl
     await click("Pause")
     await expect(page.get_by_label("Also hold")).not_to_be_checked()
     await page.get_by_label("Also hold").check()
+    await expect(page.get_by_label("Silent")).to_be_hidden()
     await page.locator("[name=resumeTime]").select_option("4")
+    await page.get_by_label("Silent").check()
     await page.get_by_label("Note").fill("ann: <b>upgrade</b>")
     await inspect("pause")
     await page.get_by_label("Note").press("Enter")
     await expect(page.locator("main")).to_contain_text("Paused and held: ann: <b>upgrade</b>")
     job = await client.get_job("data/load")
     assert job.held
+    await expect(page.locator("main")).to_contain_text("Silent until then.")
     assert round((job.resume_time - job.update_time) / timedelta(hours=1)) == 4
 
     await click("Resume")
@@ -255,6 +258,16 @@ async def test_a_pause_holds_if_asked_and_resume_says_what_starts(site, page, cl
     await click("Confirm")
     await expect(toast).to_contain_text("Resumed data/load")
     assert (await client.get_run(run.name)).state == "CANCELLED"
+
+    await page.goto(f"{site.url}/usage?namespace=data")
+    await click("Pause")
+    await page.locator("[name=resumeTime]").select_option("1")
+    await page.get_by_label("Silent").check()
+    await click("Confirm")
+    await expect(page.locator("main")).to_contain_text("Silent until then.")
+    await click("Resume")
+    await click("Confirm")
+    await expect(toast).to_contain_text("Resumed data")
 
 
 async def test_ten_open_run_pages_follow_their_logs(site, page, tmp_path):

@@ -8,6 +8,7 @@ const requestIds = new Map();
 export async function call(rpc, body) {
   // An older leader would ignore these fields.
   if (body.hold || body.skip || body.resumeTime || body.params || body.downstream || body.ignoreNeeds) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
+  if (body.silent) await post("/v1/ClusterService/RequireSchema", { schema: 7 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
@@ -25,6 +26,7 @@ function chosen() {
     const value = input.type === "checkbox" ? input.checked : input.value.trim();
     if (value) fields[input.name] = input.name === "resumeTime" ? new Date(Date.now() + value * 3600e3).toISOString() : value;
   }
+  if (!fields.resumeTime) delete fields.silent; // its checkbox is hidden
   return fields;
 }
 
