@@ -256,5 +256,5 @@ async def test_the_timeline_shows_the_result_of_an_evicted_run_without_a_link(we
     at = f"{failures[0].time:%Y-%m-%dT%H:%M:%SZ}"
     text = await text_of(web, f"/jobs/red/tick?at={at}")
     assert re.search(r'<a class="cell (\w+)"', text)[1] == "failed"
-    assert "the ledger keeps its result: FAILED" in text
+    assert "The ledger keeps its result: FAILED" in text
     assert "Open run" not in text
