@@ -194,3 +194,27 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
         words = "notification create chat --all-namespaces --destination team"
         assert (await asyncio.to_thread(tocsin, words)).exit_code == 0
         assert (await admin.get_job("admin/chat")).queue == "admin-notifications"
+
+
+async def test_apply_names_every_missing_grant_and_role(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await add_team(cluster, admin, "a", 1)
+        await add_team(cluster, admin, "b", 0)
+        token = await admin.create_token("deploy", ["editor:a", "editor:b"])
+        root, path = credentials.read(cluster.shards[0].admin_file), tmp_path / "deploy.cred"
+        credentials.write(path, replace(root, token=token.secret))
+        (file := tmp_path / "jobs.yaml").write_text(
+            "{job: a/fine, handler: h, queue: work}\n---\n"
+            "{job: a/one, handler: h, queue: q1, after: [x/job, y/job]}\n---\n"
+            "{job: b/two, handler: h, queue: q2}\n---\n"
+            "{job: b/three, handler: h, queue: work, exclude: [missing]}\n"
+        )
+        for command in "apply", "diff":
+            words = ["job", command, "-f", str(file), "--credentials", str(path)]
+            done = await asyncio.to_thread(CliRunner().invoke, cli, words)
+            assert done.exit_code == 6
+            one, two, three = (line for line in done.stderr.splitlines() if "jobs.yaml" in line)
+            assert all(each in one for each in ("a/one", "viewer:x", "viewer:y", "a --queue q1"))
+            assert all(each in two for each in ("b/two", "tocsin access grant b --queue q2"))
+            assert all(each in three for each in ("b/three", "no calendar b/missing"))
+        assert sorted([job.name async for job in admin.list_jobs()]) == ["a/job", "b/job"]

@@ -17,7 +17,14 @@ from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
-from tocsin._specs.job_apply import CHUNK, refusals, result_of, store_all, validate_all
+from tocsin._specs.job_apply import (
+    CHUNK,
+    INVALID_OR_DENIED,
+    refusals,
+    result_of,
+    store_all,
+    validate_all,
+)
 from tocsin._specs.job_diff import Change, change_of
 from tocsin._specs.job_documents import (
     FILE_BYTES_MAX,
@@ -32,7 +39,7 @@ from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
-from tocsin.cli import _complete, _output, _stranded
+from tocsin.cli import _complete, _denials, _output, _stranded
 from tocsin.cli._files import BadInput, list_files, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
@@ -349,10 +356,22 @@ def _defaults(client: Client, job: Job) -> Job | None:
         return None
 
 
-def _validated(
+def _answers(
     client: Client, documents: Sequence[Document], names: Set[str] = frozenset()
 ) -> Iterator[Applied | ApiError]:
-    return validate_all(client, documents, Progress("validated", len(documents)).advance, names)
+    advance = Progress("validated", len(documents)).advance
+    return validate_all(client, documents, advance, names, refused=INVALID_OR_DENIED)
+
+
+def _validated(client: Client, documents: Sequence[Document]) -> Iterator[Applied | ApiError]:
+    """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
+    refused = []
+    for document, answer in zip(documents, _answers(client, documents), strict=True):
+        if isinstance(answer, ApiError):
+            refused.append((str(refusals([document], [answer])[0]), answer))
+        yield answer
+    if any(isinstance(error, NotAllowed) for _, error in refused):
+        _denials.raise_all(refused, "jobs")
 
 
 def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
@@ -362,7 +381,7 @@ def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
     """
     try:
         with settings.client() as client:
-            return refusals(read.good, _validated(client, read.good, read.names))
+            return refusals(read.good, _answers(client, read.good, read.names))
     except TocsinError:
         return []
 
