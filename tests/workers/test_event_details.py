@@ -26,7 +26,7 @@ def test_a_dead_letter_lists_the_failed_hosts():
 
 def test_a_recovery_lists_the_open_times_and_the_jobs_that_they_block():
     event = event_of(
-        EventKind.RECOVERED, failed_times=(TIME,), failed_time_count=12, needed_by=("a/daily",)
+        EventKind.RECOVERED, failed_time=(TIME,), failed_time_count=12, needed_by=("a/daily",)
     )
     sent = body(event)
     assert list(map(datetime.fromisoformat, sent["failed_times"])) == [TIME]

@@ -140,7 +140,7 @@ class Event:
             affected run.
         failed_parts, failed_part_count: For DEAD_LETTER, the first 10 parts or hosts that failed,
             and how many did.
-        failed_times, failed_time_count: For RECOVERED, the newest 10 nominal times whose run failed
+        failed_time, failed_time_count: For RECOVERED, the newest 10 nominal times whose run failed
             and has not succeeded since, and how many there are.
         needed_by: For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks
             or will block.
@@ -169,7 +169,7 @@ class Event:
     incident: Incident | None = None
     failed_parts: Sequence[str] = ()
     failed_part_count: int = 0
-    failed_times: Sequence[datetime] = ()
+    failed_time: Sequence[datetime] = ()
     failed_time_count: int = 0
     needed_by: Sequence[str] = ()
 

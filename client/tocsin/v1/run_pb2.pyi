@@ -287,7 +287,7 @@ class Event(_message.Message):
     UPSTREAM_FIELD_NUMBER: _builtins.int
     FAILED_PARTS_FIELD_NUMBER: _builtins.int
     FAILED_PART_COUNT_FIELD_NUMBER: _builtins.int
-    FAILED_TIMES_FIELD_NUMBER: _builtins.int
+    FAILED_TIME_FIELD_NUMBER: _builtins.int
     FAILED_TIME_COUNT_FIELD_NUMBER: _builtins.int
     NEEDED_BY_FIELD_NUMBER: _builtins.int
     INCIDENT_FIELD_NUMBER: _builtins.int
@@ -352,7 +352,7 @@ class Event(_message.Message):
         """For DEAD_LETTER of a run with parts or hosts, the first 10 that failed."""
 
     @_builtins.property
-    def failed_times(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
+    def failed_time(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
         """For RECOVERED, the newest 10 nominal times whose run failed and has not succeeded since, oldest
         first.
         """
@@ -391,14 +391,14 @@ class Event(_message.Message):
         upstream: _builtins.str = ...,
         failed_parts: _abc.Iterable[_builtins.str] | None = ...,
         failed_part_count: _builtins.int = ...,
-        failed_times: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
+        failed_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
         failed_time_count: _builtins.int = ...,
         needed_by: _abc.Iterable[_builtins.str] | None = ...,
         incident: Global___Incident | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_time_count", b"failed_time_count", "failed_times", b"failed_times", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

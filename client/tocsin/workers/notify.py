@@ -215,7 +215,7 @@ def body_of(context: Context) -> bytes:
         value["failed_parts"] = list(event.failed_parts)
         value["failed_part_count"] = event.failed_part_count
     if event is not None and event.failed_time_count:
-        value["failed_times"] = list(map(_shown, event.failed_times))
+        value["failed_times"] = list(map(_shown, event.failed_time))
         value["failed_time_count"] = event.failed_time_count
         value["needed_by"] = list(event.needed_by)
     if event is not None and (incident := event.incident) is not None:

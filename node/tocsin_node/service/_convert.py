@@ -345,7 +345,7 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.failed_parts.extend(stored.failed_parts)
     proto.failed_part_count = stored.failed_part_count
     for time_ms in stored.failed_times_ms:
-        put_time(proto.failed_times.add(), time_ms)
+        put_time(proto.failed_time.add(), time_ms)
     proto.failed_time_count = stored.failed_time_count
     proto.needed_by.extend(stored.needed_by)
     proto.upstream = stored.upstream

@@ -313,12 +313,14 @@ class JobWrites(ServiceBase):
                 return Known(job)
             check_pause_end(until_ms, self._replica.clock.now_ms())
             seen = job.uid, job.version, job.mark_time_ms
-            wanted = request.hold, until_ms, request.silent
+            hold, is_silent = request.hold, request.silent
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
                 settled = planner.settle(halts.with_grace(state, job, now_ms), now_ms, calendars)
-                return commands.PauseJob(key, name, *seen, note, *settled, *wanted)
+                return commands.PauseJob(
+                    key, name, *seen, note, *settled, hold, until_ms, is_silent
+                )
             pause, kept = state.pauses.get(name) or Pause(name), note or job.pause_note
             adds_hold = request.hold and not pause.hold_index
             stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
@@ -326,7 +328,7 @@ class JobWrites(ServiceBase):
                 return Known(job)
             # Keep the mark: occurrences during the pause are decided when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-            return commands.PauseJob(key, name, *seen, kept, (), plan, *wanted)
+            return commands.PauseJob(key, name, *seen, kept, (), plan, hold, until_ms, is_silent)
 
         job = await self._change(decide, context, name=name)
         shown = self._shown(job, name)

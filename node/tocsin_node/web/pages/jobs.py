@@ -135,8 +135,11 @@ async def _grid(view: View, job: job_pb2.Job) -> Any:
 async def _durations(view: View) -> Any:
     if (choice := PERIODS.get(view.query("durations"))) is None:
         raise InvalidArgument(f"durations: expected one of {', '.join(filter(None, PERIODS))}")
+    request = overview_pb2.GetDurationsRequest(name=view.name)
+    if (period := choice[1]) is not None:
+        request.period.FromTimedelta(period)
     try:
-        return await view.scan(overview_pb2.GetDurationsRequest(name=view.name, period=choice[1]))
+        return await view.scan(request)
     except ApiError as error:
         # A follower may lack a new job, and an older node lacks this method.
         if error.reason and not isinstance(error, NotFound):
