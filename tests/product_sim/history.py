@@ -23,7 +23,8 @@ class History:
         self.requests = []  # that have no answer yet
         self.repairs = []  # every request for one
         self.starts = []  # calls of handlers
-        self.events = {}  # of `site.SUBSCRIPTION`: the kind and the run, by delivery
+        self.paused_subscriptions = set()
+        self._deliveries = set()
         self._lives = {}  # the newest of each name
         self._grants = {}
         self._sim = sim
@@ -64,9 +65,8 @@ class History:
             if life.hold_index != holds.get(life.name):
                 life.hold_index = 0
         for name, record in stored:
-            if name.startswith(site.SUBSCRIPTION):
-                if name != site.SUBSCRIPTION:
-                    self.events[name] = record.event.kind.name, record.event.run
+            if name.startswith(site.SUBSCRIPTIONS):
+                self._subscription_stored(name, record)
             elif name.count("/") == 2:
                 self._run_stored(name, record)
             elif record is not None:
@@ -76,6 +76,18 @@ class History:
             if life.name in holds and (until_ms := state.pauses[life.name].until_ms):
                 life.pause_ends.add(until_ms)
         self._sim.check("entry_applied")
+
+    def _subscription_stored(self, name, record):
+        """Takes the record of a subscription, or of one of its deliveries."""
+        if name in site.SUBSCRIPTIONS:
+            self.paused_subscriptions.discard(name)
+            if record.paused:
+                self.paused_subscriptions.add(name)
+        elif name not in self._deliveries:
+            self._deliveries.add(name)
+            event = record.event
+            self._sim.note(f"entry {self.index}: {record.job} gets {event.kind} of {event.run}")
+            self._sim.check("delivered", record.job, event)
 
     def _job_stored(self, job):
         check, life = self._sim.check, self.jobs.get(job.name)

@@ -4,9 +4,10 @@ Each seed enables only a few features and actions, so that those meet each other
 """
 
 import contextlib
+from unittest import mock
 
 from tests.product_sim import definitions, site
-from tests.product_sim.actions import ACTIONS, FAULTS, jobs, reads
+from tests.product_sim.actions import ACTIONS, FAULTS, jobs, notifications, reads
 from tests.product_sim.checks import CHECKS
 from tests.product_sim.history import History
 from tests.product_sim.replicas import Replicas
@@ -17,9 +18,10 @@ from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError
-from tocsin.types import Job, Notify
+from tocsin_node.core.rules import silence
 
 STEPS = 10
+CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histories
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
 
 
@@ -59,7 +61,7 @@ class Simulation(simulation.Simulation):
         self.definitions = {}  # every one that a user wrote, by name and description
         self.users = {}
         self.tokens = {}  # of each team's workers
-        self.is_subscribed = False
+        self.subscriptions = {}  # the `Notify` of each
         self._disturbed_time = 0.0
 
     # For actions and checks
@@ -93,6 +95,10 @@ class Simulation(simulation.Simulation):
 
     # Phases
 
+    def play(self, script=None):
+        with mock.patch.object(silence, "CATCH_UP_MS", CATCH_UP_MS):
+            return super().play(script)
+
     def start(self):
         self.note(f"features {self.features}, limits {self.limits}")
         self.cluster = self.cluster_type(self)
@@ -116,13 +122,16 @@ class Simulation(simulation.Simulation):
         self.behaviours += rng.choices((workers.succeed, workers.take_time, workers.fail), k=3)
         # Deliveries count toward the limit on pending runs, which the oracle does not model.
         if self.seed % 4 == 2 and self.limits["pending_runs"] == 1_000:
-            self.do(_subscribe)
+            self.do(notifications.subscribe)
+            self.behaviours.append(workers.fail)
         self.do(jobs.create_all)
         self.run_for(rng.choice((0, 3)))
         for _ in range(STEPS):
             job = rng.choice(self.jobs)
             for action in rng.choices(self.actions, k=rng.randint(1, 2)):
                 self.act(action, job if rng.random() < 0.7 else rng.choice(self.jobs))
+            if self.subscriptions and rng.random() < 0.6:
+                self.act(rng.choice(notifications.ACTIONS), job)
             if faults and rng.random() < 0.2:
                 self.run_for(rng.choice((0, 0.01, 0.1)) * rng.random())
                 self.inject(rng.choice(faults))
@@ -141,6 +150,8 @@ class Simulation(simulation.Simulation):
     def _end_holds(self):
         """Releases what is held, and stops each schedule once it has caught up, so all runs end."""
         if self._actions_done():
+            for name in sorted(self.history.paused_subscriptions):
+                self.act(_resume, name)
             for life in self.history.jobs.values():
                 if life.hold_index:
                     self.act(_resume, life.name)
@@ -164,13 +175,6 @@ async def _onboard(sim, _):
         sim.users[team] = User(sim, team, editor.secret)
         roles = [f"worker:{queue}" for queue in site.queues_of(team)]
         sim.tokens[team] = (await admin.create_token(f"{team}-worker", roles)).secret
-
-
-async def _subscribe(sim, _):
-    notify = Notify(["DEAD_LETTER", "RECOVERED"], all_namespaces=True)
-    job = Job(name=site.SUBSCRIPTION, handler="notify", queue="notifications", notify=notify)
-    sim.is_subscribed = True
-    await sim.users["admin"].client.create_job(job)
 
 
 async def _resume(sim, job):

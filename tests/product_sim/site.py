@@ -11,13 +11,18 @@ TEAMS = ("alpha", "bravo")
 # A job depends only on jobs before it, so there are no cycles.
 JOBS = ("alpha/a", "alpha/b", "bravo/c", "bravo/d", "alpha/e", "alpha/f")
 HOSTS = {"alpha1": ("alpha", "alpha-big"), "alpha2": ("alpha",), "bravo1": ("bravo",)}
-SUBSCRIPTION = "admin/all"  # nobody serves its queue, so its deliveries stay in the state
+ALL_NAMESPACES = "admin/all"
+SUBSCRIPTIONS = (ALL_NAMESPACES, "alpha/pager", "bravo/pager")  # no worker offers their handler
 ROOT_TOKEN = "tocsin_" + "r" * 43
 READER = "reader:1"  # the address of the replica that only serves reads
 
 
 def team_of(name):
     return name.partition("/")[0]
+
+
+def watches(subscription, job):
+    return subscription == ALL_NAMESPACES or team_of(subscription) == team_of(job)
 
 
 def queues_of(team):

@@ -10,7 +10,7 @@ from tests.product_sim.checks.executions import Executions
 from tests.product_sim.checks.fan_out import PartialRuns, Stops
 from tests.product_sim.checks.ledger import Ledger
 from tests.product_sim.checks.needs import Needs
-from tests.product_sim.checks.notifications import AllNamespaces
+from tests.product_sim.checks.notifications import Notifications, Silences
 from tests.product_sim.checks.progress import Progress
 from tests.product_sim.checks.repairs import Repairs
 from tests.product_sim.checks.requests import JobChanges, Refusals, Reschedules, Retries, Triggers
@@ -21,5 +21,5 @@ from tests.product_sim.checks.teams import Privacy
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
-    *(PartialRuns, Stops, Repairs, AllNamespaces),
+    *(PartialRuns, Stops, Repairs, Notifications, Silences),
 )

@@ -68,6 +68,11 @@ class Check:
     def evicted(self, run):
         pass
 
+    # Notifications
+
+    def delivered(self, subscription, event):
+        """One of `site.SUBSCRIPTIONS` has a new run."""
+
     # Time
 
     def entry_applied(self):

@@ -1,28 +1,128 @@
-"""notifications.md: a subscription to all namespaces gets each event of every team once."""
+"""notifications.md and pausing.md: who hears of failures and recoveries, and when."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 
+from tests.product_sim import site
 from tests.product_sim.checks.check import Check
+from tests.product_sim.definitions import upstream_of
+from tests.product_sim.model import ms
+
+_OF_JOBS, _OF_QUEUES = ("pause_job", "resume_job"), ("pause_queue", "resume_queue")
 
 
-class AllNamespaces(Check):
+class Notifications(Check):
+    """Each event has a cause, and arrives once. In the end, everybody knows what is wrong."""
+
     def __init__(self, sim):
         super().__init__(sim)
-        self._expected = Counter()
-        self._failing = set()
+        self._causes = defaultdict(list)  # by life: the kind, run and time of each event, in order
+        self._failing = set()  # lives
+        self._owed = defaultdict(Counter)  # by subscription: the causes that no pause held back
+        self._heard = defaultdict(list)  # by subscription
+        self._silent_until = Counter()  # by team: the latest end that was asked for
+        self._was_silent = set()  # lives whose current failures may have been held back
+        self._was_paused = set()  # subscriptions
+
+    def sent(self, request):
+        if getattr(request, "silent", False):
+            team = site.team_of(request.name)
+            self._silent_until[team] = max(self._silent_until[team], ms(request.until))
+        elif request.method == "pause_job":
+            self._was_paused.add(request.name)
 
     def ended(self, run):
-        if run.parent or run.life.deleted:
+        life, now_ms = run.life, self.history.time_ms
+        if run.parent or life.deleted:
             return
         if run.state == "FAILED":
-            self._failing.add(run.life)
-            self._expected["DEAD_LETTER", run.name] += 1
-        elif run.state == "SUCCEEDED" and run.life in self._failing and not run.only:
-            self._failing.remove(run.life)
-            self._expected["RECOVERED", run.name] += 1
+            self._failing.add(life)
+            if now_ms <= self._silent_until[site.team_of(life.name)]:
+                self._was_silent.add(life)
+            self._note(life, ("DEAD_LETTER", run.name, now_ms))
+        elif run.state == "SUCCEEDED" and life in self._failing and not run.only:
+            self._failing.remove(life)
+            self._note(life, ("RECOVERED", run.name, now_ms))
+            self._was_silent.discard(life)
+
+    def _note(self, life, cause):
+        self._causes[life].append(cause)
+        for name, notify in self.sim.subscriptions.items():
+            may_wait = life in self._was_silent or name in self._was_paused
+            if site.watches(name, life.name) and not (may_wait or notify.after_failures):
+                self._owed[name][cause] += 1
+
+    def delivered(self, subscription, event):
+        self._heard[subscription].append((event.kind.name, event.run, event.time_ms))
+        if subscription == site.ALL_NAMESPACES:
+            return  # another shard learns of its pause later
+        assert subscription not in self.history.paused_subscriptions, f"{subscription} is paused"
+        assert site.watches(subscription, event.job), f"{subscription} is sent {event}"
+        own = (life for life in self.history.lives if life.name == event.job)
+        linked = {name for life in own for job in life.definitions for name in upstream_of(job)}
+        for job in site.JOBS:
+            is_visible = site.watches(subscription, job) or job in linked
+            assert is_visible or job not in repr(event), f"{subscription} is sent {event}"
 
     def awaited(self):
-        if self.sim.is_subscribed:
-            heard = Counter(self.history.events.values())
-            assert not heard - self._expected, f"events without a cause: {heard - self._expected}"
-            yield from (f"no {kind} event for {run}" for kind, run in self._expected - heard)
+        causes = Counter(cause for each in self._causes.values() for cause in each)
+        for name in self.sim.subscriptions:
+            heard = Counter(self._heard[name])
+            assert not heard - causes, f"{name} got, twice or without a cause, {heard - causes}"
+            yield from (f"{name} did not get {cause}" for cause in self._owed[name] - heard)
+            for life in self.history.jobs.values():
+                if site.watches(name, life.name):
+                    yield from self._unknown(name, life, heard)
+
+    def _unknown(self, name, life, heard):
+        """What a subscription has yet to hear of a job."""
+        knows_failure, series_heard = False, 0
+        for cause in self._causes[life]:
+            is_heard, heard[cause] = heard[cause] > 0, heard[cause] - 1
+            if cause[0] == "DEAD_LETTER":
+                knows_failure, series_heard = knows_failure or is_heard, series_heard + is_heard
+                if series_heard > 1 and self.sim.subscriptions[name].after_failures:
+                    yield f"{name} got a second dead letter, {cause}"
+                continue
+            if is_heard and not knows_failure:
+                yield f"{name} got {cause}, but no dead letter"
+            knows_failure, series_heard = knows_failure and not is_heard, 0
+        if life in self._failing and not knows_failure:
+            yield f"{name} has not heard that {life.name} fails"
+        elif knows_failure and life not in self._failing:
+            yield f"{name} has not heard that {life.name} recovered"
+
+
+class Silences(Check):
+    """A run that fails during a silent pause is not reported while that pause lasts."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._newest = {}  # by job or queue: a request to pause or resume it that met no other
+        self._silences = {}  # by job or queue: from when until when it is certainly silent
+
+    def sent(self, request):
+        if request.method in (*_OF_JOBS, *_OF_QUEUES):
+            self._silences.pop(request.name, None)
+            others = self.history.asked(request.name, *_OF_JOBS, *_OF_QUEUES)
+            is_alone = all(each is request or each.name != request.name for each in others)
+            self._newest[request.name] = request if is_alone else None
+
+    def answered(self, request):
+        is_silent = getattr(request, "silent", False) and not request.error
+        if is_silent and self._newest.get(request.name) is request:
+            self._silences[request.name] = self.history.now_ms, ms(request.until)
+
+    def deleted(self, life):
+        self._silences.pop(life.name, None)
+        self._newest.pop(life.name, None)
+
+    def delivered(self, subscription, event):
+        life = self.history.jobs.get(event.job)
+        if life is None or event.kind.name != "DEAD_LETTER":
+            return
+        # An edit can take a job out of its queue's silence.
+        queues = {job.queue for job in life.definitions}
+        for name in life.name, *(queues if len(queues) == 1 else ()):
+            from_ms, until_ms = self._silences.get(name, (0, 0))
+            is_silent = from_ms < event.time_ms and self.history.time_ms < until_ms
+            assert not is_silent, f"{subscription} hears of {event.run} while {name} is silent"

@@ -61,7 +61,7 @@ class Replicas:
                 self._numbers[team, shifted] = number
                 self._follow(team, group.shard, state)
         self._records.update(stored)
-        own = [each for each in self._stored if each[0].startswith(site.SUBSCRIPTION)]
+        own = [each for each in self._stored if each[0].startswith(site.ALL_NAMESPACES)]
         return [(name, self._renumbered(name, record)) for name, record in stored] + own
 
     def tick(self):
