@@ -147,7 +147,7 @@ def test_a_destination_from_the_guide(page):
         for line in script.splitlines():
             (page.start if line.endswith("&") else run)(line.removesuffix(" &"))
     assert b"Subject: Test notification" in received[0].content
-    for option in ("--update --destination", "--on alarm_raised"):
+    for option in ("--update --destination", "--on alarm_raised", "--all-namespaces"):
         run(block("guide/notifications.md", option))
 
 
