@@ -10,6 +10,7 @@ from tocsin.cli._runs import took
 from tocsin.cli.doctor import _checks
 from tocsin.errors import InvalidArgument, RunFailed
 from tocsin.testing import Cluster
+from tocsin.workers._messages import Style, message_of
 
 
 class Fleet:
@@ -67,6 +68,9 @@ async def test_a_parent_names_its_failed_hosts_and_carries_the_end_of_an_error(f
     assert (event.error_kind, event.attempt) == ("children-failed", 1)
     assert "(web2, web4)" in event.error_message
     assert event.error_message.endswith("disk full on web2")
+    text = message_of(event, "", Style(2_000))[1]
+    assert "2 failed (web2, web4)" in text
+    assert text.endswith("disk full on web2")
     with pytest.raises(RunFailed, match=r"(?s)web2, web4.*disk full on web2"):
         await triggered.wait(check=True)
 
@@ -77,6 +81,9 @@ async def test_a_parent_names_its_failed_hosts_and_carries_the_end_of_an_error(f
     run = await f.client.get_run(run.name)
     assert (run.state, run.children.failed, run.children.error) == ("SUCCEEDED", (), None)
     assert 1 <= took(run).total_seconds() < 2
+    (recovery,) = (each for each in await f.events() if each.kind == "RECOVERED")
+    assert 1 <= recovery.attempt <= recovery.max_attempts
+    assert (recovery.error_kind, recovery.error_message) == ("", "")
 
 
 async def test_the_names_of_many_failed_parts_leave_room_for_the_error(f):

@@ -316,6 +316,13 @@ def error_of(run: Run) -> tuple[str, str]:
     return (kind, message) if is_own and run.state is RunState.FAILED else ("", "")
 
 
+def last_attempted(state: State, parent: Run) -> Run | None:
+    """The stored child whose attempt ended last."""
+    stored = map(state.runs.__getitem__, state.families.children.get(parent.name, ()))
+    attempted = (child for child in stored if child.attempts)
+    return max(attempted, key=lambda run: (run.attempts[-1].end_index, run.name), default=None)
+
+
 def first_failure(state: State, parent: Run) -> tuple[Run, Attempt] | None:
     """The first stored child that failed in an attempt, and that attempt.
 

@@ -208,6 +208,8 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
     )
+    if run.stage.family and state.schema >= 7 and (child := children.last_attempted(state, run)):
+        event = _with_attempt_of(event, child)
     if run.stage.family is not None and (error := children.error_of(run))[0]:
         event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
@@ -228,13 +230,13 @@ def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> 
     room, text = ERROR_CHARS_MAX - len(head), last.error_message
     if len(text) > room:
         text = _CUT + text[len(text) - room + len(_CUT) :]
-    return replace(
-        event,
-        attempt=child.attempt_count,
-        max_attempts=child.max_attempts,
-        token=last.token,
-        error_message=head + text if text else summary,
-    )
+    return replace(_with_attempt_of(event, child), error_message=head + text if text else summary)
+
+
+def _with_attempt_of(event: Event, child: Run) -> Event:
+    """A parent has no attempts, so its events name the last attempt of a child."""
+    token = child.attempts[-1].token
+    return replace(event, attempt=child.attempt_count, max_attempts=child.max_attempts, token=token)
 
 
 def _about(state: State, event: Event, run: Run | None) -> Event:
