@@ -33,6 +33,7 @@ from tocsin_node.core.store.state import State
 STEPS = 400
 SEEDS = [int(os.environ["TOCSIN_SEED"])] if "TOCSIN_SEED" in os.environ else list(range(150))
 BOUND = 4
+ENDS = {EventKind.DEAD_LETTER: EventKind.RECOVERED, EventKind.ALERT_RAISED: EventKind.ALERT_CLEARED}
 
 
 class Told(World):
@@ -63,12 +64,26 @@ class Told(World):
 
     def apply(self, *batch: c.Command, index: int = 0) -> list[Result]:
         before = dict(self.state.jobs), dict(self.state.runs), dict(self.state.dropped_events)
+        unheard = self.unheard()
         results = super().apply(*batch, index=index)
-        self.check_told(*before)
+        self.check_told(*before, unheard)
         return results
 
+    def unheard(self) -> set[tuple[str, int, EventKind, str]]:
+        """The ends of problems whose start a paused subscription has missed.
+
+        These histories have no leader to send such a start after the resume, so its end cancels it.
+        """
+        return {
+            (each.name, each.uid, ENDS[record.event.kind], job)
+            for job, records in self.state.withheld.items()
+            for record in records
+            for each in record.recipients
+            if record.event.kind in ENDS and not each.has_heard
+        }
+
     def check_told(
-        self, jobs: dict[str, Job], runs: dict[str, Run], dropped: dict[str, object]
+        self, jobs: dict[str, Job], runs: dict[str, Run], dropped: dict[str, object], unheard: set
     ) -> None:
         state = self.state
         new = [
@@ -94,7 +109,8 @@ class Told(World):
                     if state.dropped_events.get(name) != dropped.get(name):
                         self.kinds["dropped"] += 1
                         continue
-                    assert told[name, kind, subject, run_name] == 1, (name, kind, run_name)
+                    count = int((name, job.uid, kind, subject) not in unheard)
+                    assert told[name, kind, subject, run_name] == count, (name, kind, run_name)
             indexed = state.run_indexes.get(name)
             if indexed is not None:
                 by_hand = sum(

@@ -5,10 +5,21 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
+from tests.core import test_silence
 from tests.support.shard_machines import Machines, new_machine
 from tocsin_node.core import batch, machine, snapshot
 from tocsin_node.core import command as c
-from tocsin_node.core.model import AttemptOutcome, CalendarSpec, FanOut, JobSpec, Overlap, ScopeKind
+from tocsin_node.core.incidents import IncidentStep
+from tocsin_node.core.model import (
+    AttemptOutcome,
+    CalendarSpec,
+    EventKind,
+    FanOut,
+    Incident,
+    JobSpec,
+    Overlap,
+    ScopeKind,
+)
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules.sharding import placement, touches
@@ -19,6 +30,7 @@ RUN = "a/job/manual-x"
 KEY = c.RequestKey("key", b"digest")
 PLAN = c.Plan(0, None, None)
 SPEC = JobSpec("h")
+INCIDENT = Incident("1", "no_worker", "default", "", "", (JOB,), 1, 1, 0)
 
 
 @pytest.fixture
@@ -53,6 +65,7 @@ def commands_about_a(change):
         c.RaiseAlert(JOB, 1),
         c.RaiseOverdue(RUN),
         c.SendWithheld(JOB),
+        c.ReportIncident(IncidentStep.BEGIN, "b/ops", 1, INCIDENT, (("b", ("k",)), ("a", ("k",)))),
         c.SetCalendar(KEY, "a/days", 0, CalendarSpec()),
         c.DeleteCalendar(KEY, "a/days", 0),
         c.Grant(RUN, "w", "w"),
@@ -256,3 +269,18 @@ def test_a_snapshot_continues_with_the_offset(shards):
     for each in (m, restored):
         each.done(replace(creation("x/job"), request=KEY))
     assert snapshot.snapshot(restored.state) == snapshot.snapshot(m.state)
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+def test_a_shard_sends_the_alarms_that_it_withheld(shards, shard):
+    shards.place("team", shard)
+    m = shards[shard]
+    m.done(c.UseSchema(7))
+    test_silence.subscribe(m, test_silence.SUB, (EventKind.ALARM_RAISED,))
+    test_silence.pause(m, test_silence.SUB)
+    m.done(c.ReportAlarms("disk", 1, "full"))
+    test_silence.resume(m, test_silence.SUB)
+    owned = dict(m.state.sharding.ownership)
+    m.done(c.SendWithheld(""))
+    assert test_silence.heard(m) == ["alarm_raised"]
+    assert m.state.sharding.ownership == owned
