@@ -124,18 +124,25 @@ async def test_events_wait_for_home_and_those_without_room_are_counted(tmp_path,
         assert (await admin.get_job("admin/all")).dropped_event_count == 1
 
 
-async def test_a_blockage_in_another_shard_is_reported_after_an_edit(tmp_path, monkeypatch):
+async def test_a_blockage_in_another_shard_is_reported_after_a_resume(tmp_path, monkeypatch):
     monkeypatch.setattr(incidents, "LASTS_MS", 0)
     monkeypatch.setattr(incidents, "GONE_MS", 0)
     monkeypatch.setattr(incidents, "LOOK_MS", 50)
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await add_team(cluster, admin, "a", 1)
         await admin.create_job(ALL)
-        notify = Notify(["BLOCKED", "UNBLOCKED"], all_namespaces=True)
-        await admin.apply_job(replace(ALL, notify=notify))
-        await admin.pause_queue("work")
-        await admin.trigger("a/job")
-        async with working(cluster) as (events, _):
+        async with working(cluster) as (events, healthy):
+            healthy.add("a/job")
+            await run(admin, "a/job")  # the worker has connected, so its absence is no incident
+            notify = Notify(["BLOCKED", "UNBLOCKED"], all_namespaces=True)
+            await admin.apply_job(replace(ALL, notify=notify))
+            await admin.pause_job("admin/all")
+            shard = await cluster.leader(1)
+            await until(lambda: shard.group.replica.state.subscription("admin/all").paused)
+            await admin.pause_queue("work")
+            await admin.trigger("a/job")
+            assert not shard.group.replica.state.incidents.rows()
+            await admin.resume_job("admin/all")
             await until(lambda: events)
             await admin.resume_queue("work")
             await until(lambda: len(events) >= 2)
