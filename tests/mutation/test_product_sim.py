@@ -1,4 +1,4 @@
-"""The product simulation finds the faults of release 0.3.0 again when their fixes are removed.
+"""The product simulation finds planted faults, most of which release 0.3.0 had.
 
 It uses random seeds alone. Each mutant names the check that must notice it, so that no other
 failure can pass for it.
@@ -9,19 +9,30 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import backfill, children, dependants, holds, parents, runs
+from tocsin_node.core.rules import (
+    backfill,
+    children,
+    dependants,
+    holds,
+    late_events,
+    parents,
+    runs,
+    silence,
+    withheld,
+)
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.service.jobs import _pauses
 from tocsin_node.service.jobs._backfills import Backfills
 
 SEEDS_MAX = 1_000
+SUBSCRIBED = {"first": 2, "step": 4}  # no other seed has subscriptions
 
 
-def _by(*checks):
+def _by(*checks, first=0, step=1):
     def play_seed(seed):
         try:
-            play(seed)
+            play(first + seed * step)
         except Violation as violation:
             print(violation)
             if any(f" {check}: " in str(violation) for check in checks):
@@ -31,6 +42,27 @@ def _by(*checks):
 
 
 MUTATIONS = (
+    Mutation(
+        "a silent pause holds back no event",
+        silence.covers,
+        "now_ms < _end_ms(state, job)",
+        "False",
+        noticed_by=_by("Silences", **SUBSCRIBED),
+    ),
+    Mutation(
+        "an event that a pause held back is dropped",
+        late_events.send,
+        "notifications.send(state, subscription, current)",
+        "pass",
+        noticed_by=_by("Notifications", **SUBSCRIBED),
+    ),
+    Mutation(
+        "a recovery is sent without its dead letter",
+        withheld.Backlog.passes,
+        "is_end and not has_heard",
+        "False",
+        noticed_by=_by("Notifications", **SUBSCRIBED),
+    ),
     Mutation(
         "a run after two jobs of one batch is lost",
         dependants._unused_name,

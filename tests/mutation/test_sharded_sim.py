@@ -52,8 +52,8 @@ MUTATIONS = (
     Mutation(
         "removing a shard erases its part of the access log",
         Removal.remove,
-        "has_log and cannot_remove",
-        "False and cannot_remove",
+        "is_leaving and state.access.enabled",
+        "False",
         noticed_by=_by("access", r"Comparison: admin: access_log", secured=True),
     ),
     Mutation(
