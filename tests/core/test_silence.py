@@ -3,8 +3,18 @@
 import pytest
 
 from tests.core.test_notifications import JOB, SUB, subscribe
+from tests.support import transfers
 from tocsin_node.core import command as c
-from tocsin_node.core.model import EventKind, Misfire, Need, Overlap, ScopeKind
+from tocsin_node.core.model import (
+    ALARM_EVENTS,
+    EventKind,
+    Misfire,
+    Need,
+    Notify,
+    Overlap,
+    ScopeKind,
+)
+from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 
 SCOPES = {ScopeKind.JOB: JOB, ScopeKind.QUEUE: "default", ScopeKind.NAMESPACE: "team"}
@@ -101,6 +111,99 @@ def test_failures_during_a_pause(m, paused, before, during, expected):
     resume(m, paused)
     wait(m, 2)
     assert heard(m) == expected
+    assert not m.state.withheld
+
+
+@pytest.mark.parametrize("paused", [JOB, SUB])
+@pytest.mark.parametrize(
+    ("results", "expected"),
+    [
+        ("|F|", []),
+        ("F|F|F", ["dead_letter"]),
+        ("|FFF|FS", ["dead_letter", "recovered"]),
+        ("F|FS|F", []),
+        ("|FFSF|S", []),
+        ("FF|F|F", ["dead_letter"]),
+        ("FF|FSF|S", ["dead_letter", "recovered"]),
+        ("FF|SFFS|", ["dead_letter", "recovered"]),
+    ],
+)
+def test_after_failures_counts_across_a_pause(m, paused, results, expected):
+    before, during, after = results.split("|")
+    m.create(JOB, every_s=0)
+    notify = Notify((EventKind.DEAD_LETTER, EventKind.RECOVERED), (), after_failures=2)
+    m.create(SUB, every_s=0, notify=notify, overlap=Overlap.ALLOW)
+    for result in before:
+        finish(m, ok=result == "S")
+    pause(m, paused, seconds=60, silent=paused == JOB)
+    for result in during:
+        finish(m, ok=result == "S")
+    resume(m, paused)
+    wait(m, 2)
+    for result in after:
+        finish(m, ok=result == "S")
+    assert heard(m) == expected
+    assert not m.state.withheld
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "expected"),
+    [
+        ((), (1, 2), [("alarm_raised", "2 full")]),
+        ((), (2, 1), [("alarm_raised", "1 full")]),
+        ((), (1, 0), []),
+        ((1,), (0,), [("alarm_raised", "1 full"), ("alarm_cleared", "1 full")]),
+        ((1,), (2, 0), [("alarm_raised", "1 full"), ("alarm_cleared", "2 full")]),
+    ],
+)
+def test_alarms_during_a_pause(m, before, during, expected):
+    m.create(JOB, every_s=0)
+    subscribe(m, SUB, tuple(sorted(ALARM_EVENTS)))
+    for count in before:
+        m.done(c.ReportAlarms("disk", count, f"{count} full"))
+    pause(m, SUB)
+    for count in during:
+        m.done(c.ReportAlarms("disk", count, f"{count} full"))
+    m.state = restored(m.state)
+    wait(m, 1)
+    assert len(heard(m)) == len(before)
+    resume(m, SUB)
+    wait(m, 2)
+    assert [(str(run.event.kind), run.event.error_message) for run in m.runs(SUB)] == expected
+    assert not m.state.withheld
+
+
+def restored(state):
+    return restore(snapshot(state))
+
+
+def moved(state):
+    """The target has home's copies of the queues, as every shard does."""
+    target = transfers.empty_like(state)
+    for gate in state.gates.values():
+        if gate.kind is ScopeKind.QUEUE:
+            target.put_gate(gate)
+    return transfers.move(state, ["team"], target)
+
+
+@pytest.mark.parametrize("carry", [restored, moved])
+@pytest.mark.parametrize("kind", SCOPES)
+def test_a_silence_and_its_events_survive(m, kind, carry):
+    m.create(JOB, every_s=0)
+    subscribe(m, SUB, (EventKind.DEAD_LETTER, EventKind.RECOVERED))
+    run = m.trigger(JOB).name
+    token = m.grant(run)
+    pause(m, kind=kind, seconds=5, silent=True)
+    m.fail(run, token, retryable=False)
+    m.state = carry(m.state)
+    wait(m, 4)
+    assert heard(m) == []
+    wait(m, 1)
+    resume(m, kind=kind)
+    wait(m, 2)
+    assert [(str(each.event.kind), each.event.run) for each in m.runs(SUB)] == [
+        ("dead_letter", run)
+    ]
     assert not m.state.withheld
 
 
