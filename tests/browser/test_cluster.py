@@ -99,6 +99,7 @@ cat invoices.csv"""
     await click("Review changes")
     await expect(page.locator("ins")).to_contain_text("echo second version")
     await click("Save")
+    await page.wait_for_url("**/jobs/billing/export")  # until its scripts have loaded
     await click("Trigger")
     await expect(log).to_contain_text("second version")
     await click("Cancel run")
