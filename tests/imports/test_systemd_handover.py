@@ -69,7 +69,7 @@ def programs(tmp_path, monkeypatch):
     for name, text in {
         "systemctl": f'if [ "$1" = show ]; then cat state; else {log}; fi',
         "touch": log,
-        "tocsin": "cat paused",
+        "tocsin": '[ "$2" = check ] || cat paused',
     }.items():
         (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / "bin" / name).chmod(0o755)

@@ -6,7 +6,7 @@ import shlex
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 # In a word of `OldJob.back`, this stands for the instant up to which Tocsin has handled the job's
 # times, such as 2027-01-01T00:00:00Z. No real argument can contain a null character.
@@ -48,10 +48,16 @@ class OldJob:
 
 @dataclass(frozen=True)
 class OldState:
-    """Whether the old scheduler would still run a job. None if that cannot be determined."""
+    """What the old scheduler reports about a job.
+
+    Attributes:
+        running: Whether it would still run the job. None if that cannot be determined.
+        started_until: It has started no nominal time after this one. None if that is unknown.
+    """
 
     running: bool | None
     detail: str
+    started_until: datetime | None = None
 
 
 class ProbeError(Exception):

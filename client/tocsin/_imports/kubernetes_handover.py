@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin._imports.handover import LAST_TIME, PAUSED_AT, OldJob, OldState, ProbeError, output_of
@@ -31,6 +31,7 @@ resume() {
 """
 
 _FIELDS = ("namespace", "name", "uid")
+_NEVER = "1970-01-01T00:00:00Z"
 
 
 def old_job(origin: Origin, uid: str) -> OldJob:
@@ -93,5 +94,7 @@ def _state(item: dict[str, Any] | None, *, is_right_cluster: bool) -> OldState:
         return OldState(False, "deleted")
     if not item.get("spec", {}).get("suspend"):
         return OldState(True, "not suspended")
-    active = len(item.get("status", {}).get("active") or ())
-    return OldState(False, f"suspended; Jobs still active: {active}" if active else "suspended")
+    status = item.get("status", {})
+    active = len(status.get("active") or ())
+    detail = f"suspended; Jobs still active: {active}" if active else "suspended"
+    return OldState(False, detail, datetime.fromisoformat(status.get("lastScheduleTime") or _NEVER))

@@ -11,12 +11,13 @@ from typing import Any
 
 from tocsin._imports.handover import OldJob
 from tocsin._input.files import MIB, FileError, read_text
+from tocsin.schedule import At, Schedule
 
 FILE = "plan.json"
 FILE_BYTES_MAX = 64 * MIB
 
 _VERSION = 1
-_TIMES = ("last_time", "stop_time", "deadline")
+_TIMES = ("start_time", "last_time", "stop_time", "deadline")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +28,7 @@ class Step:
         job: Its full name in Tocsin.
         stop: The stop step as text.
         paused: It was already off in the old scheduler.
+        start_time: When its schedules begin in Tocsin.
         last_time: The last nominal time that the old scheduler must run, if one was still to come.
         stop_time: When the old scheduler has started that run, so that the job can be stopped.
         deadline: Its first nominal time in Tocsin.
@@ -36,9 +38,16 @@ class Step:
     stop: str
     old: OldJob
     paused: bool = False
+    start_time: datetime | None = None
     last_time: datetime | None = None
     stop_time: datetime | None = None
     deadline: datetime | None = None
+
+
+def first_start(schedules: Sequence[Schedule]) -> datetime | None:
+    """The earliest `start` of a job's repeating schedules."""
+    starts = [each.start_time for each in schedules if not isinstance(each, At)]
+    return min(filter(None, starts), default=None)
 
 
 @dataclass(frozen=True)

@@ -31,11 +31,15 @@ _STOP = f"""\
 # Stops the old jobs in the order of their deadlines. Written by `tocsin import`.
 # A step waits until the job's last run before the handover has started. --now skips the waits.
 # Exits with 1 if a step failed, was late or must be done by hand. It is safe to run again.
-case "$*" in
-  '') waits=yes ;;
-  --now) waits=no ;;
-  *) echo 'usage: sh stop.sh [--now]' >&2; exit 2 ;;
-esac
+waits=yes checks=yes
+while :; do
+  case "${{1-}}" in
+    --now) waits=no ;;
+    --force) checks=no ;;
+    *) break ;;
+  esac
+  shift
+done
 {_REPORTING}\
 wait_until() {{
   [ "$waits" = yes ] && [ "$(date +%s)" -lt "$1" ] || return 0
@@ -49,8 +53,38 @@ await_start() {{
   until "$@"; do [ "$(date +%s)" -lt "$limit" ] || return 1; sleep 1; done
 }}
 deadline() {{
-  [ "$(date +%s)" -lt "$1" ] || problem "$3" "both schedulers may have run the times since $2"
+  [ "$(date +%s)" -lt "$1" ] ||
+    problem "$3" "unless it was already stopped, both schedulers may have run the times since $2"
 }}
+"""
+
+# Without a handover time, the old jobs are stopped before the new ones are applied.
+_NO_CHECK = """\
+[ $# = 0 ] || { echo 'usage: sh stop.sh [--now]' >&2; exit 2; }
+"""
+
+_CHECK = """\
+# An old job is stopped only if Tocsin has its replacement. --force skips this check.
+# Further arguments go to tocsin, such as -c cluster.yaml.
+case "$*" in
+  *--now* | *--force* | -h | --help)
+    echo 'usage: sh stop.sh [--now] [--force] [OPTIONS OF TOCSIN]' >&2; exit 2 ;;
+esac
+unready=
+if [ "$checks" = yes ]; then
+  unready=$(tocsin import check --applied "$@" -o name -- "$(dirname -- "$0")") || [ $? = 9 ] || {
+    echo 'nothing was stopped, because the new jobs could not be checked; --force skips that' >&2
+    exit 1
+  }
+fi
+for job in $unready; do
+  problem "$job" 'not stopped; apply or resume its new job, and run this again'
+done
+is_ready() {
+  for job in $unready; do
+    case " $* " in *" $job "*) return 1 ;; esac
+  done
+}
 """
 
 _BACK = f"""\
@@ -63,8 +97,8 @@ _BACK = f"""\
 
 def stop_script(steps: Sequence[Step], functions: str = "") -> str:
     """Jobs that were already off in the old scheduler have no step."""
-    parts = [_STOP + functions]
     active = by_deadline([step for step in steps if not step.paused])
+    parts = [_STOP + functions, _CHECK if any(step.deadline for step in active) else _NO_CHECK]
     for group in _groups(active, lambda old: old.stop):
         step, jobs = group[0], _jobs(group)
         lines = []
@@ -79,6 +113,9 @@ def stop_script(steps: Sequence[Step], functions: str = "") -> str:
         if step.deadline and step.old.stop:
             time = step.deadline
             lines.append(f"deadline {int(time.timestamp())} {instant_text(time)} {jobs}")
+        if step.deadline:
+            lines.insert(0, f"if is_ready {' '.join(_word(each.job) for each in group)}; then")
+            lines.append("fi" if len(group) == 1 else f"else problem {jobs} 'not stopped'; fi")
         parts.append("".join(f"{line}\n" for line in lines))
     return "\n".join([*parts, 'exit "$status"\n'])
 

@@ -50,7 +50,10 @@ def load_app(reference: str) -> Any:
                 app.conf.get("beat_schedule")  # The first read runs `on_after_configure`.
                 return app
     except (Exception, SystemExit) as error:
-        raise CeleryError(f"cannot load {reference}: {type(error).__name__}: {error}") from error
+        reason = f"{type(error).__name__}: {error}"
+        if isinstance(error, ModuleNotFoundError):
+            reason += "; run this in the application's directory and environment"
+        raise CeleryError(f"cannot load {reference}: {reason}") from error
     raise CeleryError(f"{reference} is of type {type(app).__name__}, not a Celery application")
 
 

@@ -49,6 +49,7 @@ def _step(result: Result, start: datetime | None, now: datetime) -> Step:
     step = Step(job=result.name, stop=result.imported.stop, old=old, paused=result.paused)
     if start is None or result.paused:
         return step
+    step = replace(step, start_time=plan.first_start(result.schedules))
     crons = [each for each in result.schedules if isinstance(each, Cron)]
     periods = [each.interval for each in result.schedules if isinstance(each, Every)]
     if not crons and not periods:  # It runs once, and only one of the schedulers may start it.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -54,6 +54,7 @@ class _NewState:
     scheduled: bool
     live: bool | None
     detail: str
+    job: Job | None = None
 
 
 @dataclass(frozen=True)
@@ -67,9 +68,14 @@ class _Row:
 @click.command(short_help="Check that one scheduler runs each imported job.")
 @click.argument("folder", type=click.Path(path_type=Path), default="imported", metavar="[DIR]")
 @click.option("--back", is_flag=True, help="Expect the old scheduler to run the jobs.")
+@click.option(
+    "--applied",
+    is_flag=True,
+    help="Check only that the jobs with a handover time are applied and not paused.",
+)
 @global_options
 @pass_settings
-def check(settings: Settings, /, *, folder: Path, back: bool) -> None:
+def check(settings: Settings, /, *, folder: Path, back: bool, applied: bool) -> None:
     """Check that each old job is stopped and that its replacement is live. Changes nothing.
 
     DIR is the import's --out directory, `imported` by default, or one handover in its .handover
@@ -81,14 +87,19 @@ def check(settings: Settings, /, *, folder: Path, back: bool) -> None:
       tocsin import check
       tocsin import check imported/.handover/systemd-web1 --back
     """
+    if back and applied:
+        raise click.UsageError("pass --back or --applied, not both")
     handover = _read(folder)
     with settings.client() as client:
         new = _new_states(client, handover)
     now = datetime.now(UTC)
-    rows = [
-        _row(step, old, state, now, back=back)
-        for step, old, state in zip(handover.steps, _old_states(handover), new, strict=True)
-    ]
+    if applied:
+        rows = [_applied_row(*each) for each in zip(handover.steps, new, strict=True)]
+    else:
+        rows = [
+            _row(step, old, state, now, back=back)
+            for step, old, state in zip(handover.steps, _old_states(handover), new, strict=True)
+        ]
     problems = [row for row in rows if row.result != "ok"]
     if settings.output == "name":
         click.echo("".join(f"{_output.safe(row.job)}\n" for row in problems), nl=False)
@@ -149,8 +160,20 @@ def _new_states(client: Client, handover: Plan) -> list[_NewState]:
         else:
             gates = {(QueueKind.QUEUE, job.queue), (QueueKind.NAMESPACE, step.job.split("/")[0])}
             pauses = [f"{kind.lower()} {name} is paused" for kind, name in sorted(gates & paused)]
-            states.append(_new_state(job, workers, ", ".join(pauses)))
+            state = _new_state(job, workers, ", ".join(pauses))
+            if state.scheduled and (start := _late_start(step, job)):
+                detail = f"it starts only at {shown_instant(start)}, later than imported"
+                state = _NewState(True, False, detail)
+            states.append(replace(state, job=job))
     return states
+
+
+def _late_start(step: Step, job: Job) -> datetime | None:
+    """The stored start, if it leaves out the first planned time, as after an earlier import."""
+    start = plan.first_start(job.schedules)
+    if start and step.start_time and step.deadline and not job.occurrence_run_count:
+        return start if start > max(step.start_time, step.deadline) else None
+    return None
 
 
 def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _NewState:
@@ -174,10 +197,29 @@ def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _N
 def _row(step: Step, old: OldState, new: _NewState, now: datetime, *, back: bool) -> _Row:
     result = _outcome(step, old, new, back=back)
     detail = old.detail
-    if result == "ok" and new.live and step.last_time and now < step.last_time:
+    if result == "ok" and new.live and (until := _left_out(step, old, new, now)):
         result = "neither"
-        detail += f", too early for the times up to {shown_instant(step.last_time)}"
+        detail += f", too early for the times up to {shown_instant(until)}"
+    elif result == "both" and not back and step.deadline and now < step.deadline:
+        detail += f"; stop.sh must stop it before {shown_instant(step.deadline)}"
     return _Row(step.job, result, detail, new.detail)
+
+
+def _left_out(step: Step, old: OldState, new: _NewState, now: datetime) -> datetime | None:
+    """The end of the times that a stopped old job should still have run, if there are any."""
+    until = step.last_time or step.stop_time  # The times of an interval are unknown.
+    if until and now < until:
+        return until
+    if step.last_time and old.started_until and new.job and not new.job.occurrence_run_count:
+        return step.last_time if old.started_until < step.last_time else None
+    return None
+
+
+def _applied_row(step: Step, new: _NewState) -> _Row:
+    """A missing worker does not count, because the runs wait for one."""
+    is_ready = new.job and new.scheduled and not new.job.paused and not _late_start(step, new.job)
+    result: Outcome = "ok" if is_ready or not step.deadline else "old"
+    return _Row(step.job, result, "not checked", new.detail)
 
 
 def _outcome(step: Step, old: OldState, new: _NewState, *, back: bool) -> Outcome:

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._imports.job_files import instant_text
+from tocsin._imports.plan import first_start
+from tocsin._imports.report import LABEL
 from tocsin.cli import _output
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import NotFound
-from tocsin.schedule import At
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -52,6 +53,9 @@ def _pause(client: Client, name: str, *, exact: bool) -> datetime:
     except NotFound:
         _output.note(f"warning: {name} does not exist in this cluster")
         return now
+    if LABEL not in job.labels:
+        _output.note(f"warning: {name} was not imported, so it is not paused: no label {LABEL}")
+        return now
     if not job.paused or job.resume_time is not None:
         job = client.pause_job(name, note="handed back to the old scheduler")
     elif not exact:
@@ -60,8 +64,7 @@ def _pause(client: Client, name: str, *, exact: bool) -> datetime:
             _output.note(f"warning: {name} was already paused; the times since then are left out")
         return now
     handled = job.mark_time or job.create_time or now
-    starts = [each.start_time for each in job.schedules if not isinstance(each, At)]
-    if first := min(filter(None, starts), default=None):
+    if first := first_start(job.schedules):
         # The times before the handover belonged to the old scheduler.
         handled = max(handled, min(now, first - timedelta(seconds=1)))
     return handled
