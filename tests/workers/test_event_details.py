@@ -33,3 +33,12 @@ def test_a_recovery_lists_the_open_times_and_the_jobs_that_they_block():
     assert (sent["failed_time_count"], sent["needed_by"]) == (12, ["a/daily"])
     text = message_of(event, "", Style(2_000))[1]
     assert "Still failed: 2027-03-01 14:00:00 UTC and 11 earlier\nBlocks: a/daily" in text
+
+
+def test_a_recovery_that_leaves_jobs_blocked_is_a_warning():
+    fields = {"failed_time": (TIME,), "failed_time_count": 1}
+    title, _, severity = message_of(event_of(EventKind.RECOVERED, **fields), "", Style(2_000))
+    assert (title, severity) == ("Job a/b recovered", "success")
+    event = event_of(EventKind.RECOVERED, needed_by=("a/daily",), **fields)
+    title, _, severity = message_of(event, "", Style(2_000))
+    assert (title, severity) == ("Job a/b recovered, but still blocks other jobs", "warning")

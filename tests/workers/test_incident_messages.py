@@ -35,10 +35,18 @@ BLOCKED = replace(
 
 def test_a_message_counts_the_jobs_and_links_to_the_root_cause():
     title, text, severity = message_of(BLOCKED, "", Style(2_000))
-    assert (title, severity) == ("1,200 jobs are blocked", "failure")
+    assert (title, severity) == ("1,200 jobs are blocked: ingest failed", "failure")
     assert "Blocked since: 2026-12-31 23:59:00 UTC" in text
     assert text.endswith("Cause: ingest failed")
     assert link_of(BLOCKED, "https://x") == "https://x/runs/team/ingest/x"
+    assert "Details: tocsin run get team/ingest/x" in text
+
+
+def test_the_title_of_an_ended_incident_has_its_cause_as_inert_text():
+    incident = replace(INCIDENT, message="paused (@everyone)")
+    ended = replace(BLOCKED, kind=EventKind.UNBLOCKED, incident=incident)
+    title = message_of(ended, "", Style(2_000))[0]
+    assert title == "1,200 jobs are no longer blocked (was: paused (@\u200beveryone))"
 
 
 def test_a_summary_has_one_line_for_each_incident():
@@ -47,7 +55,7 @@ def test_a_summary_has_one_line_for_each_incident():
     summary = replace(EVENT, kind=EventKind.SUMMARY, events=events)
     assert message_of(summary, "", Style(2_000))[1].splitlines()[-2:] == [
         "Job team/report is blocked: paused",
-        "1,200 jobs are no longer blocked [2 events]: ingest failed",
+        "1,200 jobs are no longer blocked [2 events] (was: ingest failed)",
     ]
 
 

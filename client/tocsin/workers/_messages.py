@@ -58,7 +58,7 @@ def link_of(event: Event, dashboard_url: str = "") -> str:
         return ""
     if event.kind is EventKind.SUMMARY:
         return f"{base}/"
-    if run := event.run or (event.incident and event.incident.blocked_by):
+    if run := _run_of(event):
         return f"{base}/runs/{run}"
     return f"{base}/jobs/{event.job}" if event.job else f"{base}/cluster"
 
@@ -66,8 +66,8 @@ def link_of(event: Event, dashboard_url: str = "") -> str:
 def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     """The title, plain text and severity of a message."""
     events = event.events or [event]
-    severity = min((_TITLES.get(each.kind, _OTHER)[1] for each in events), key=_SEVERITIES.index)
-    title = _summary_title(event) if event.events else _title(event)
+    severity = min((_wording(each)[1] for each in events), key=_SEVERITIES.index)
+    title = _summary_title(event) if event.events else _title(event) + _cause(event)
     lines = [f"Time: {_time(events[0].time)}"]
     if event.events:
         lines[0] += f" to {_time(events[-1].time)}"
@@ -85,7 +85,7 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Blocks: {', '.join(event.needed_by)}")
     if link:
         lines.append(f"Dashboard: {link}")
-    command = f"run get {event.run}" if event.run else f"job get {event.job}"
+    command = f"run get {run}" if (run := _run_of(event)) else f"job get {event.job}"
     lines.append(f"Details: tocsin {command if event.job else 'cluster status'}")
     if event.error_kind and event.job and not event.incident:
         lines.append(f"Error: {_inert(_display.escape(event.error_kind))}")
@@ -100,15 +100,33 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     return title, "\n".join(lines), severity
 
 
+def _run_of(event: Event) -> str:
+    return event.run or (event.incident.blocked_by if event.incident else "")
+
+
+def _wording(event: Event) -> tuple[str, str]:
+    if event.kind is EventKind.RECOVERED and event.needed_by:
+        return "recovered, but still blocks other jobs", "warning"
+    return _TITLES.get(event.kind, _OTHER)
+
+
+def _cause(event: Event) -> str:
+    """What follows the title of an incident's event, or "" for other events."""
+    if event.incident is None:
+        return ""
+    text = _inert(_display.last_line(event.incident.message, SUMMARY_ERROR_CHARS))
+    return f" (was: {text})" if event.kind is EventKind.UNBLOCKED else f": {text}"
+
+
 def _title(event: Event) -> str:
     subject = f"Job {event.job}" if event.job else f"Cluster alarm ({event.error_kind})"
     if event.incident:
         count = event.incident.job_count
         subject = f"{subject} is" if count == 1 else f"{count:,} jobs are"
-    title = f"{subject} {_TITLES.get(event.kind, _OTHER)[0]}"
+    title = f"{subject} {_wording(event)[0]}"
     if event.failure_streak > 1 and event.kind is EventKind.DEAD_LETTER:
         return f"{title} ({event.failure_streak} runs in a row)"
-    if event.failure_streak > 1 and event.kind is EventKind.RECOVERED:
+    if event.failure_streak > 1 and event.kind is EventKind.RECOVERED and not event.needed_by:
         return f"{title} after {event.failure_streak} failed runs"
     return title
 
@@ -127,7 +145,7 @@ def _summary(summary: Event, room: int) -> str:
         groups.setdefault(key, []).append(event)
 
     def rank(group: list[Event]) -> tuple[int, bool]:
-        return _SEVERITIES.index(_TITLES.get(group[-1].kind, _OTHER)[1]), bool(group[-1].job)
+        return _SEVERITIES.index(_wording(group[-1])[1]), bool(group[-1].job)
 
     lines: list[str] = []
     room -= len(f"and {len(groups)} more")
@@ -138,8 +156,10 @@ def _summary(summary: Event, room: int) -> str:
         if newest.kind is EventKind.AUTO_PAUSED:  # its own message only repeats the title
             failures = (each for each in reversed(group) if each.kind is EventKind.DEAD_LETTER)
             cause = next(failures, newest)
-        text = cause.incident.message if cause.incident else cause.error_message
-        if error := _display.last_line(text or cause.error_kind, SUMMARY_ERROR_CHARS):
+        text = cause.error_message or cause.error_kind
+        if newest.incident:
+            line += _cause(newest)
+        elif error := _display.last_line(text, SUMMARY_ERROR_CHARS):
             line += f": {_inert(error)}"
         room -= len(line) + 1
         if room < 0:
