@@ -301,3 +301,31 @@ async def test_the_problems_of_a_subscription_are_at_their_fields(web):
         *("url", "secret", "headers", "queue"),
         *("notify_on", "notify_job", "notify_after_failures"),
     }
+
+
+async def test_the_review_warns_of_a_subscription_that_watches_nothing(editor):
+    form = await editor.form("/subscriptions/new?namespace=red")
+    form |= {"job": "red/chat", "destination": "chat"}
+    assert "watches nothing" not in await editor.text("/editor/review", form)
+    review = await editor.text("/editor/review", form | {"watch": "notify_job", "notify_job": "x"})
+    assert "it watches nothing, because there is no job red/x" in review
+    await editor.web.client.delete_job("red/up")
+    review = await editor.text("/editor/review", form)
+    assert "it watches nothing, because namespace red has no jobs" in review
+
+
+async def test_an_admin_subscribes_to_all_namespaces(web, editor):
+    assert 'value="notify_all_namespaces"' in await editor.text("/subscriptions/new")
+    form = await editor.form("/subscriptions/new")
+    form |= {"job": "admin/all", "destination": "chat", "watch": "notify_all_namespaces"}
+    assert (await editor.problems(form | {"queue": "red"})).keys() == {"queue"}
+    assert (await editor.save(form | {"queue": "notifications"})).notify.all_namespaces
+    form = await editor.form("/jobs/admin/all/edit")
+    assert "Nothing has changed" in await editor.text("/editor/review", form)
+
+    form = await editor.form("/subscriptions/new?namespace=red")
+    form |= {"job": "red/chat", "destination": "chat"}
+    reserved = (await editor.problems(form | {"queue": "notifications"}))["queue"]
+    assert "reserved" in reserved
+    assert "access grant" not in reserved
+    assert "access grant" in (await editor.problems(form | {"queue": "other"}))["queue"]

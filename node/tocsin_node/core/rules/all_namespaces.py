@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from tocsin_node.core.access import ADMIN_NAMESPACE, Binding, NamespacePolicy, Principal
-from tocsin_node.core.model import DEFAULT_NAMESPACE, JobSpec, RunState
+from tocsin_node.core.model import ALL_WATCHERS, DEFAULT_NAMESPACE, JobSpec, RunState
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.sharding import ownership
 from tocsin_node.core.sharding import HOME
@@ -24,6 +24,11 @@ _TEAM_ROLES = frozenset(
 
 def is_for_all(spec: JobSpec) -> bool:
     return spec.notify is not None and spec.notify.all_namespaces
+
+
+def reserved_queues(state: State) -> list[str]:
+    names = state.subscriptions.get(ALL_WATCHERS, ())
+    return [state.subscription(name).template.queue for name in names]
 
 
 def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
@@ -114,12 +114,21 @@ class Caller:
         granted = (access.policy(namespace).queues for namespace in self.scopes[Role.VIEWER])
         return self.scopes[Role.WORKER].union(*granted)
 
-    def require_job(self, access: Access, name: str, spec: JobSpec, *, is_dev: bool) -> None:
+    def require_job(
+        self,
+        access: Access,
+        name: str,
+        spec: JobSpec,
+        *,
+        is_dev: bool,
+        reserved: Container[str] = (),
+    ) -> None:
         """Checks that the caller may store this definition.
 
         Args:
             is_dev: whether this is `tocsin dev`. An admin may then use a queue that is not granted
                 to the namespace, because `tocsin dev` adds the grant when a run waits.
+            reserved: the queues that cannot be granted, so that a denial does not suggest it.
         """
         if is_for_all(spec):
             self.require(Role.ADMIN, purpose="to subscribe to all namespaces")
@@ -130,9 +139,14 @@ class Caller:
             granted = ", ".join(access.policy(namespace_of(name)).queues) or "none"
             message = (
                 f"{missing_grant(spec.queue, name)} (granted: {granted}); choose a granted queue, "
-                "or ask an admin to run: "
-                f"tocsin access grant {namespace_of(name)} --queue {spec.queue}"
             )
+            if spec.queue in reserved:
+                message += "because this one is reserved for a subscription to all namespaces"
+            else:
+                message += (
+                    "or ask an admin to run: "
+                    f"tocsin access grant {namespace_of(name)} --queue {spec.queue}"
+                )
             denials.append(RequestError("PERMISSION_DENIED", message, detail={"queue": spec.queue}))
         if denials:
             detail = {key: text for each in reversed(denials) for key, text in each.detail.items()}

@@ -245,7 +245,9 @@ class JobWrites(ServiceBase):
             await self.claim_queues(jobs, context.timeout_s())
 
     def _require_permission(self, context: CallContext, name: str, spec: JobSpec) -> None:
-        context.caller.require_job(self._replica.state.access, name, spec, is_dev=self._is_dev)
+        state = self._replica.state
+        reserved = all_namespaces.reserved_queues(state)
+        context.caller.require_job(state.access, name, spec, is_dev=self._is_dev, reserved=reserved)
 
     def _permitted(self, one: Wanted | RequestError, context: CallContext) -> Wanted | RequestError:
         if isinstance(one, Wanted):
