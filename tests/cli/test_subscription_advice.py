@@ -8,15 +8,19 @@ from click.testing import CliRunner
 from tocsin import Job, Notify, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor import _checks, _survey
 from tocsin.testing import Cluster
 
 
 @pytest.fixture(scope="module")
 def tocsin():
     with Cluster.embedded(now="2027-01-01T00:00:00Z") as cluster:
-        settings = Settings(open_client=lambda _: cluster.sync_client())
-        yield lambda words, text=None: CliRunner().invoke(cli, words.split(), text, obj=settings)
+
+        def run(words, text=None):
+            settings = Settings(open_client=lambda _: cluster.sync_client())
+            return CliRunner().invoke(cli, words.split(), text, obj=settings)
+
+        yield run
 
 
 def create(tocsin, words):
@@ -98,6 +102,8 @@ async def test_doctor_warns_until_failures_are_heard():
         await client.create_job(Job(name="data/ingest", handler="broken", retry_policy=once))
         await client.trigger("data/ingest")
         assert await found() == [("unwatched", "data/ingest")]
+        (group,) = await client.list_stalls(notifications=True)
+        assert "--on default,blocked,unblocked" in group.stall.fix
         notify = Notify(all_namespaces=True)
         await client.create_job(
             Job(
@@ -115,3 +121,36 @@ async def test_doctor_warns_until_failures_are_heard():
         assert await found() == [("delivery_failing", "admin/all")]
         await client.pause_job("admin/all")
         assert await found() == [("unwatched", "data/ingest")]
+
+
+def test_events_can_be_given_as_they_are_printed(tocsin):
+    created = create(tocsin, "g/one --on default,BLOCKED --on unblocked,blocked")
+    assert created.exit_code == 0, created.stderr
+    printed = created.stdout.split()[3]
+    assert len(printed.split(",")) == 8
+    assert {"dead_letter", "blocked", "unblocked"} < set(printed.split(","))
+    assert create(tocsin, f"g/one --update --on {printed}").stdout.startswith("no change")
+    refused = create(tocsin, "g/two --on blocked,stuck")
+    assert refused.exit_code == 2
+    assert "'stuck' is not one of" in refused.stderr
+
+
+def test_a_paused_subscription_is_marked_in_the_list(tocsin):
+    create(tocsin, "h/one")
+    assert "`tocsin job pause`" in tocsin("notification pause h/one").stderr
+    assert "`tocsin job resume`" in tocsin("notification resume h/one").stderr
+    assert tocsin("job pause h/one").exit_code == 0
+    assert "h/one (paused)" in tocsin("notification list h").stdout
+    assert tocsin("notification list h -o name").stdout == "h/one\n"
+    assert tocsin("job resume h/one").stdout == "resumed h/one: runs for each event\n"
+    assert "(paused)" not in tocsin("notification list h").stdout
+
+
+def test_doctor_suggests_a_sender_for_a_queue_of_notifications():
+    with Cluster.embedded(now="2027-01-01T00:00:00Z") as cluster:
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        for words in "job create job --command true", "notification create ops --destination team":
+            assert CliRunner().invoke(cli, words.split(), obj=settings).exit_code == 0
+        fixes = {(each.check, each.subject): each.fix for each in _survey._survey_work(settings)}
+    assert "tocsin worker shell --queue default" in fixes["queues", "default"]
+    assert fixes["queues", "notifications"].endswith("tocsin worker notify --queue notifications")

@@ -35,6 +35,8 @@ _ELSEWHERE = {
     "job cancel": "run cancel",
     "job disable": "job pause",
     "job enable": "job resume",
+    "notification pause": "job pause",
+    "notification resume": "job resume",
     "apply": "job apply",
     "trigger": "job trigger",
     "status": "cluster status",

@@ -45,11 +45,23 @@ from tocsin.workers.notify_payload import (
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+    _Choice = click.Choice[str]
+else:
+    _Choice = click.Choice  # not generic in older versions of click
+
 ADMIN_QUEUE = "admin-notifications"
 _BY_DEFAULT = click.core.ParameterSource.DEFAULT
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
 _DEFAULT_EVENTS = "all but attempt_failed, blocked, unblocked and alarms"
+
+
+class _Events(_Choice):
+    """One choice, or several with commas between them."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        one = super().convert
+        return ",".join(one(name.strip(), param, ctx) for name in value.split(","))
 
 
 @click.group()
@@ -64,7 +76,7 @@ def notification() -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
-      tocsin notification create chat --on default --on blocked --on unblocked --destination team
+      tocsin notification create chat --on default,blocked,unblocked --destination team
       tocsin notification create pager --on dead_letter --job report -- /usr/local/bin/page
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin notification test ops
@@ -78,8 +90,9 @@ def notification() -> None:
     "--on",
     "events",
     multiple=True,
-    type=click.Choice([*_EVENTS, "default"], case_sensitive=False),
-    help=f"Event to send. Without it, or with default: {_DEFAULT_EVENTS}.  [repeatable]",
+    type=_Events([*_EVENTS, "default"], case_sensitive=False),
+    help="Events to send, separated by commas. Without it, or with default: "
+    f"{_DEFAULT_EVENTS}.  [repeatable]",
 )
 @click.option(
     "--job",
@@ -171,7 +184,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
-      tocsin notification create admin/all --all-namespaces --destination on-call
+      tocsin notification create admin/all --all-namespaces --destination on-call \\
+          --on default,blocked,unblocked,alarm_raised,alarm_cleared
       tocsin notification create admin/alarms --on alarm_raised --destination on-call
       tocsin notification create billing/slow --on alert_raised --on alert_cleared --job report \\
           --webhook https://example.com/hook --header 'X-Team=pay'
@@ -233,7 +247,7 @@ def _sender_needs(job: Job) -> str:
 
 
 def _definition(name: str, options: Mapping[str, Any]) -> Job:
-    named = options["events"]
+    named = dict.fromkeys(event for each in options["events"] for event in each.split(","))
     events = tuple(EventKind(event.upper()) for event in named if event != "default")
     if "default" in named:
         events = tuple(dict.fromkeys((*DEFAULT_EVENTS, *events)))
@@ -303,7 +317,7 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
         settings,
         found,
         [
-            Column("SUBSCRIPTION", lambda job: job.name),
+            Column("SUBSCRIPTION", lambda job: job.name + (" (paused)" if job.paused else "")),
             Column("EVENTS", _events),
             Column("JOBS", _watched),
             Column("TO", _target),

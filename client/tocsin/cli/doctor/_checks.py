@@ -267,7 +267,12 @@ def states(asked: StateDigest, found: Mapping[str, StateDigest | None]) -> Itera
         )
 
 
-def queues(found: Iterable[Queue], workers: Sequence[WorkerInfo]) -> list[Finding]:
+def queues(
+    found: Iterable[Queue], workers: Sequence[WorkerInfo], unheard: Iterable[StallGroup]
+) -> list[Finding]:
+    senders = {
+        each.stall.subject: each.stall.fix for each in unheard if each.stall.kind == "no_sender"
+    }
     served = {queue for worker in workers if not worker.draining for queue in worker.queues}
     return [
         graded(
@@ -276,7 +281,8 @@ def queues(found: Iterable[Queue], workers: Sequence[WorkerInfo]) -> list[Findin
             f"no worker takes its runs; {queue.waiting_run_count} waiting",
             fails=queue.waiting_run_count > 0,
             warns=True,
-            fix=f"start a worker, such as tocsin worker shell --queue {quote(queue.name)}",
+            fix=senders.get(queue.name)
+            or f"start a worker, such as tocsin worker shell --queue {quote(queue.name)}",
         )
         for queue in found
         if queue.name not in served and not queue.paused

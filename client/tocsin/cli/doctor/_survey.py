@@ -99,18 +99,21 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
     with settings.client() as client:
         try:
             found, workers = client.list_queues(), client.list_workers()
-            queues = _checks.queues(found, workers)
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
-        yield from queues
-        yield from _checks.hosts(workers)
         try:
-            yield from _checks.stalls(client.list_stalls(), queues)
-            yield from _checks.notifications(client.list_stalls(notifications=True))
+            stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
         except ApiError as error:
+            yield from _checks.queues(found, workers, ())
+            yield from _checks.hosts(workers)
             fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
             yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)
+            return
+    yield from (queues := _checks.queues(found, workers, unheard))
+    yield from _checks.hosts(workers)
+    yield from _checks.stalls(stalls, queues)
+    yield from _checks.notifications(unheard)
 
 
 def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:

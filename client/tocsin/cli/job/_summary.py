@@ -20,7 +20,7 @@ def summary(job: Job) -> str:
     if not job.schedules and job.after:
         return f"runs after {', '.join(shown_after(after) for after in job.after)}"
     if not job.schedules:
-        return "runs when triggered"
+        return "runs when triggered" if job.notify is None else "runs for each event"
     if job.finished and job.exclusion_note:
         return f"{shown_schedules(job.schedules)}; {job.exclusion_note}"
     if job.finished:

@@ -67,14 +67,18 @@ class UnheardScan:
             name = f"{ADMIN_NAMESPACE}/all --all-namespaces"
         where = f" in {namespace}" if namespace else ""
         message = f"no active subscription watches the failing jobs{where}"
-        fix = f"tocsin notification create {name} --destination NAME"
+        fix = f"tocsin notification create {name} --on default,blocked,unblocked --destination NAME"
         self._add("unwatched", namespace, message, fix, job)
 
     def _check_deliveries(self, job: Job) -> None:
         queue, handler = job.template.queue, job.template.handler
         if why := self._diagnosis.unserved((queue, handler, ())):
             fix = f"start a worker with the handler {handler} on queue {queue}"
-            fix = f"tocsin worker notify --queue {queue}" if handler == "notify" else fix
+            if handler == "notify":
+                fix = (
+                    "start a sender, adding its destinations or secrets: "
+                    f"tocsin worker notify --queue {queue}"
+                )
             self._add("no_sender", queue, f"notifications cannot be sent: {why}", fix, job)
         if last_failure(self._state, job.name) or self._is_retrying(job):
             message = f"notifications on queue {queue} are not being delivered"
