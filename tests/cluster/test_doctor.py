@@ -27,6 +27,7 @@ def problems(scratch, *arguments):
     """Findings other than `ok`, without those that depend on the test machine's disk speed."""
     options = ["-c", str(scratch.config), "--credentials", str(scratch.credentials or "")]
     result = CliRunner().invoke(cli, ["doctor", "-o", "json", *options, *arguments])
+    assert result.stdout, (result.stderr, result.exception)
     report = json.loads(result.stdout)
     assert result.exit_code == (0 if report["healthy"] else 8)
     found = [each for each in report["findings"] if each["level"] != "ok"]

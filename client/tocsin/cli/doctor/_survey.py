@@ -98,7 +98,7 @@ def _survey_bindings(settings: Settings) -> Iterator[Finding]:
 def _survey_work(settings: Settings) -> Iterator[Finding]:
     with settings.client() as client:
         try:
-            found, workers = client.list_queues(), client.list_workers()
+            found, workers = list(client.list_queues()), client.list_workers()
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
