@@ -1,6 +1,7 @@
 """Where imported CronJobs run, what their jobs are called, and the worker that serves them."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,7 @@ def queue_map(path=WORKER):
     return parse_queue_map(config["data"]["queues.yaml"], "the map")
 
 
-def test_a_cron_job_without_a_namespace_is_flagged_and_runs_nowhere(run, client):
+def test_a_cron_job_without_a_namespace_is_flagged_and_gets_no_worker(run, client):
     files = BARE | {"b.yaml": manifest(cron_job("b"))}
     done = run("import kubernetes bare.yaml b.yaml -o json --start +1h", files)
     bare, _ = json.loads(done.stdout)["jobs"]
@@ -36,13 +37,15 @@ def test_a_cron_job_without_a_namespace_is_flagged_and_runs_nowhere(run, client)
     assert "warning: 1 CronJob has no namespace" in done.stderr
     assert queue_map() == {"kubernetes.shop": Placement("shop")}
     for script in Path(WORKER).parent.glob("*.sh"):
-        assert " tidy " not in script.read_text()
+        assert "problem default/tidy 'do this by hand: " in script.read_text()
+        assert not re.search(r"(?m)^(kubectl|resume) .* tidy ", script.read_text())
     run("job apply -f imported")
-    assert client.get_job("tidy").held
-    assert not client.get_job("b").paused
+    # A script written for an earlier release starts its own worker for this queue.
+    assert (client.get_job("tidy").queue, client.get_job("tidy").paused) == ("kubernetes", False)
 
     run("import kubernetes bare.yaml --kube-namespace prod --force")
-    assert "tocsin job resume default/tidy --skip" in run("job apply -f imported").stderr
+    assert "warning" not in run("job apply -f imported").stderr
+    assert client.get_job("tidy").queue == "kubernetes.prod"
 
 
 def test_a_queue_that_the_operator_names_needs_no_namespace(run, client):

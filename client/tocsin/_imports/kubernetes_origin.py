@@ -65,7 +65,7 @@ def conflicts(new: Mapping[str, Job], stored: Mapping[str, Job]) -> Iterator[str
     }
     yield from duplicates(everything)
     for name, origin in origins.items():
-        if name in stored and (warning := _change(name, stored[name], new[name], origin)):
+        if name in stored and (warning := _change(name, stored[name], origin)):
             yield warning
 
 
@@ -82,20 +82,15 @@ def duplicates(origins: Mapping[str, Origin]) -> Iterator[str]:
             )
 
 
-def _change(name: str, old: Job, new: Job, origin: Origin) -> str | None:
+def _change(name: str, old: Job, origin: Origin) -> str | None:
     before = origin_of(old)
     if before is None:
         before = guessed_origin(old, {origin})
         # Its name may have a prefix, so only the namespace is certain.
         if before is None or before.namespace == origin.namespace:
             return None
-    if not before.namespace and origin.namespace and before.name == origin.name:
-        if old.paused and not new.start_paused:
-            return (
-                f"{name} was imported without a Kubernetes namespace, and stays paused; "
-                f"run: tocsin job resume {name} --skip"
-            )
-    elif before != origin:
+    gains_namespace = not before.namespace and before.name == origin.name
+    if before != origin and not gains_namespace:
         return (
             f"the stored job {name} runs the CronJob {before}, and this file replaces it with "
             f"{origin}; to keep both, import with --prefix-namespace"

@@ -137,7 +137,7 @@ def _read(
 
 
 def _flag_unplaced(accepted: Found, *, has_queue: bool, needs_namespace: bool) -> None:
-    """Pauses the CronJobs without a namespace, unless the user has chosen their worker."""
+    """Warns about the CronJobs without a namespace, for which no worker is written."""
     unplaced = [each for each, target in accepted if not target.namespace]
     if not unplaced:
         return
@@ -146,9 +146,7 @@ def _flag_unplaced(accepted: Found, *, has_queue: bool, needs_namespace: bool) -
         raise click.UsageError(f"{count} no namespace to prefix; pass --kube-namespace")
     effect = "the queue's worker decides where pods run"
     if not has_queue:
-        effect = "a new job is created paused, and gets no worker"
-        for each in unplaced:
-            each.job = {"paused": True} | each.job
+        effect = "no worker is written for it, and its handover is manual"
     _output.note(f"warning: {count} no namespace, so {effect}; pass --kube-namespace")
 
 
