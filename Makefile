@@ -11,6 +11,8 @@ SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it in two.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
 CLIENT_SUITE := $(addprefix tests/,apps cli client crontab imports inputs supervisor testing tracing worker workers)
+# It follows five minutes of a real schedule, so `make chaos` runs it.
+LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
 NEWEST_PYTHON := 3.15.0
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
@@ -56,7 +58,7 @@ test-system: .venv/.installed ## run the tests that need root, the packages in .
 	$(BIN)/python -m pytest tests/system $(ARGS)
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
-	$(BIN)/python -m pytest tests/kubernetes $(ARGS)
+	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
@@ -159,6 +161,7 @@ else
 	TOCSIN_COMMAND_REPEATS=20 $(BIN)/python -m pytest tests/supervisor/test_like_cron.py -q || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -k damage -s || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_shapes.py -s || failed=1; \
+	{ make .tools/kubernetes/.installed && $(BIN)/python -m pytest $(LONG_HANDOVER); } || failed=1; \
 	$(BIN)/tocsin verify --all --seeds $${SEEDS:-3} --at-once $(or $(filter-out 0,$(JOBS)),$(if $(JOBS),1,2)) \
 	  --json build/chaos.json --html build/chaos.html || failed=1; \
 	{ set +x; } 2>/dev/null; [ -z "$$failed" ] || { echo 'something was broken: see above' >&2; exit 1; }
