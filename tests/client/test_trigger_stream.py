@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import threading
 from collections.abc import AsyncIterator
 from itertools import chain
 from typing import Any
@@ -321,10 +322,14 @@ async def test_closing_the_client_lets_what_is_outstanding_go_on(kit: Any) -> No
 async def test_a_caller_that_gives_up_disturbs_no_other() -> None:
     async with Cluster.embedded() as c:
         await c.client.apply_job("a/b", handler="x", overlap_policy=OverlapPolicy.ALLOW)
+        # The cluster has its own thread, and could otherwise answer a call before it is cancelled.
+        cancelled = threading.Event()
+        c._embedded.loop.call_soon_threadsafe(cancelled.wait)
         calls = [asyncio.create_task(c.client.trigger("a/b")) for _ in range(50)]
         await asyncio.sleep(0)
         for call in calls[::2]:
             call.cancel()
+        cancelled.set()
         ended = await asyncio.gather(*calls, return_exceptions=True)
         assert [isinstance(each, asyncio.CancelledError) for each in ended] == [True, False] * 25
 
