@@ -22,13 +22,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from tocsin import ApiError, AsyncClient
 from tocsin_node.runtime.loop_monitor import StallCause
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security.provision import secure_in_place
 from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 120.0
@@ -67,10 +69,13 @@ class Cluster:
         *,
         probed: bool = False,
         secured: bool = False,
+        web: bool = False,
     ) -> None:
-        self.scratch = Scratch(
-            folder, [f"n{number + 1}" for number in range(nodes)], settings, secured=secured
-        )
+        self.scratch = Scratch(folder, [f"n{number + 1}" for number in range(nodes)], settings)
+        if web:
+            _add_web_addresses(self.scratch.config)
+        if secured:
+            self.scratch.credentials = secure_in_place(self.scratch.config)
         self.scratch.environment.update(dict.fromkeys(self.scratch.node_ids, COMPILED))
         self.workers: list[str] = []
         self.shard_pids: dict[str, int] = {}  # by NODE/SHARD; see bench/_shards.py
@@ -235,6 +240,32 @@ class Cluster:
         return time.time()
 
 
+def _add_web_addresses(config: Path) -> None:
+    text = config.read_text()
+    ports = (port for port in free_ports(3 * text.count(" api: ")) if f":{port}" not in text)
+    config.write_text(re.sub(" api: ", lambda _: f' web: "127.0.0.1:{next(ports)}", api: ', text))
+
+
+def tree_cpu_s(pids: Mapping[str, int]) -> dict[str, float]:
+    """CPU seconds of each process with all that it has started, running or ended."""
+    parents: dict[int, int] = {}
+    ticks: dict[int, int] = {}
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            with contextlib.suppress(OSError):
+                fields = (entry / "stat").read_text().rpartition(")")[2].split()
+                parents[int(entry.name)] = int(fields[1])
+                ticks[int(entry.name)] = sum(map(int, fields[11:15]))
+    totals = dict.fromkeys(pids.values(), 0)
+    for pid, used in ticks.items():
+        root = pid
+        while root not in totals and root in parents:
+            root = parents[root]
+        if root in totals:
+            totals[root] += used
+    return {name: totals[pid] / CLOCK_TICK_HZ for name, pid in pids.items()}
+
+
 @contextlib.contextmanager
 def running(
     nodes: int,
@@ -243,10 +274,11 @@ def running(
     *,
     probed: bool = False,
     secured: bool = False,
+    web: bool = False,
 ) -> Iterator[Cluster]:
     """A started cluster in a temporary folder that is gone in the end."""
     with tempfile.TemporaryDirectory(dir=folder, prefix="tocsin-bench-") as scratch:
-        cluster = Cluster(Path(scratch), nodes, settings, probed=probed, secured=secured)
+        cluster = Cluster(Path(scratch), nodes, settings, probed=probed, secured=secured, web=web)
         try:
             cluster.start()
             yield cluster
@@ -284,6 +316,12 @@ def summary(values: Iterable[float], digits: int = 1) -> dict[str, float]:
         "p99": round(ordered[min(len(ordered) - 1, len(ordered) * 99 // 100)], digits),
         "max": round(ordered[-1], digits),
     }
+
+
+def spread(ratios: list[float]) -> dict[str, float]:
+    """The median and range of ratios."""
+    picks = {"median": statistics.median, "min": min, "max": max}
+    return {name: round(pick(ratios), 2) for name, pick in picks.items()}
 
 
 def surroundings() -> dict[str, Any]:
@@ -345,12 +383,14 @@ def run(
     *,
     probed: bool = False,
     secured: bool = False,
+    web: bool = False,
 ) -> dict[str, Any]:
     """Runs one benchmark on a cluster of its own and prints what it found.
 
     Args:
         probed: nodes note the gaps of their event loops.
         secured: the API uses TLS and tokens.
+        web: nodes run web processes, which store run logs.
     """
     sizes = {
         key: value
@@ -362,7 +402,7 @@ def run(
     found = {"bench": name, **sizes, **surroundings()}
     before = _machine_ticks()
     with running(
-        options.nodes, settings, options.folder, probed=probed, secured=secured
+        options.nodes, settings, options.folder, probed=probed, secured=secured, web=web
     ) as cluster:
         found |= asyncio.run(measure(cluster, options))
     found["load_average_after"] = round(os.getloadavg()[0], 2)

@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench._cluster import report, surroundings
+from bench._cluster import report, spread, surroundings
 from bench.mixed import run_once
 
 PYTHON = Path(".venv/bin/python")
@@ -41,8 +41,7 @@ def main() -> None:
         found[name] = {field: median(each[name][field] for each in rounds) for field in fields}
     for name, base in RATIOS:
         ratios = [each[name]["cpu_us_per_run"] / each[base]["cpu_us_per_run"] for each in rounds]
-        spread = {"median": median(ratios), "min": min(ratios), "max": max(ratios)}
-        found[f"{name}_to_{base}"] = {key: round(value, 2) for key, value in spread.items()}
+        found[f"{name}_to_{base}"] = spread(ratios)
     report(found, as_json=options.json)
 
 

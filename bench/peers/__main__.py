@@ -14,6 +14,9 @@ those are left out. It polls every 100 ms and skips its retry backoff, to avoid 
 Each round runs the mixed herd on one and three nodes, and on PostgreSQL with no and two standbys.
 bench/README.md explains the three comparisons.
 
+*Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots.
+graphile-worker has its default batching and polls every 100 ms. Celery's Redis syncs each write.
+
     make bench-peers [SIZES='--mixed 100000 --rounds 5 --own 0']
 """
 
@@ -28,15 +31,16 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench._cluster import report, summary, surroundings
+from bench._cluster import report, spread, summary, surroundings
 from bench._workload import FAILS_EVERY, Workload
 from bench.mixed import run_once
+from bench.ordinary import run_once as run_ordinary
 from bench.peers._servers import (
     MODULES,
     PYTHON,
@@ -50,6 +54,7 @@ from bench.peers._servers import (
 
 HERE = Path(__file__).parent
 WORKERS = 2
+SLOTS = 8  # of an ordinary worker
 PATIENCE_S = 600.0
 GRAPHILE_PER_S, CELERY_PER_S = 8_000, 700  # what is surely taken in a second
 LEAD_S = 6.0
@@ -88,19 +93,52 @@ def main() -> None:
     parser.add_argument("--celery", type=int, default=10_000, help="jobs; 0: leave it out")
     parser.add_argument("--own", type=int, default=50_000, help="uniform jobs; 0: leave them out")
     parser.add_argument("--mixed", type=int, default=50_000, help="mixed jobs; 0: leave them out")
-    parser.add_argument("--rounds", type=int, default=3, help="of the mixed herd")
+    parser.add_argument("--ordinary", type=int, default=2_000, help="jobs; 0: leave them out")
+    parser.add_argument("--rounds", type=int, default=3, help="of the mixed and ordinary herds")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
-    if options.rounds < 1 or min(options.graphile, options.celery, options.own, options.mixed) < 0:
+    counts = options.graphile, options.celery, options.own, options.mixed, options.ordinary
+    if options.rounds < 1 or min(counts) < 0:
         parser.error("--rounds must be at least 1, and job counts at least 0")
     # As on Ctrl-C, stop the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found: dict[str, Any] = {"bench": "peers", **surroundings()}
+    if options.ordinary:
+        found["ordinary"] = ordinary(options.ordinary, options.rounds)
     if options.mixed:
         found |= mixed(options.mixed, options.rounds)
     if options.own:
         found |= uniform(options)
     report(found, as_json=options.json)
+
+
+def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
+    """Plain functions on 8 slots: three nodes against each peer's single server, in turns."""
+
+    def own() -> dict[str, Any]:
+        found = run_ordinary(f"function:1x{SLOTS}", jobs)
+        took_s = jobs / found["runs_per_s"]
+        return {"jobs_per_s": jobs / took_s, "drained_s": took_s, "cpu_us_per_job": found["all_us"]}
+
+    systems: dict[str, Callable[[], dict[str, Any]]] = {
+        "tocsin": own,
+        "graphile": lambda: herd(functools.partial(graphile, slots=SLOTS), jobs, workers=1),
+        "celery": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
+    }
+    results: dict[str, list[dict[str, Any]]] = {name: [] for name in systems}
+    missing = {}
+    for number in range(rounds):
+        for name in reversed(systems) if number % 2 else systems:
+            try:
+                result = systems[name]()
+            except Missing as error:
+                missing[f"{name}_missing"] = str(error)
+                continue
+            print(f"round {number + 1}, {name}: {json.dumps(result)}", file=sys.stderr, flush=True)
+            if result.get("lost"):
+                raise RuntimeError(f"{name} lost jobs")
+            results[name].append(result)
+    return {**compare(results, [("tocsin", "graphile"), ("tocsin", "celery")]), **missing}
 
 
 def mixed(jobs: int, rounds: int) -> dict[str, Any]:
@@ -127,7 +165,9 @@ def mixed(jobs: int, rounds: int) -> dict[str, Any]:
     return {"mixed_jobs": jobs, "rounds": rounds, **compare(results), **missing}
 
 
-def compare(results: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
+def compare(
+    results: dict[str, list[dict[str, Any]]], rows: Sequence[tuple[str, str]] = ROWS
+) -> dict[str, Any]:
     """Each system's medians, and for each row the median and range of the ratios within rounds."""
     found: dict[str, Any] = {
         name: {
@@ -137,18 +177,13 @@ def compare(results: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
         for name, rounds in results.items()
         if rounds
     }
-    for own, peer in ROWS:
+    for own, peer in rows:
         if pairs := list(zip(results[own], results[peer], strict=False)):
             found[f"{own}/{peer}"] = {
-                figure: _spread([ours[figure] / theirs[figure] for ours, theirs in pairs])
+                figure: spread([ours[figure] / theirs[figure] for ours, theirs in pairs])
                 for figure in ("jobs_per_s", "cpu_us_per_job")
             }
     return found
-
-
-def _spread(ratios: list[float]) -> dict[str, float]:
-    picks = {"median": statistics.median, "min": min, "max": max}
-    return {name: round(pick(ratios), 2) for name, pick in picks.items()}
 
 
 def uniform(options: argparse.Namespace) -> dict[str, Any]:
@@ -192,10 +227,10 @@ def drain(make: Callable[[], Any], jobs: int) -> dict[str, Any]:
         }
 
 
-def herd(make: Callable[[], Any], jobs: int) -> dict[str, Any]:
+def herd(make: Callable[[], Any], jobs: int, workers: int = WORKERS) -> dict[str, Any]:
     with make() as peer:
         due_s = float(int(time.time() + LEAD_S + jobs / peer.per_s))
-        ends = [peer.work(number) for number in range(WORKERS)]
+        ends = [peer.work(number) for number in range(workers)]
         peer.enqueue(jobs, due_s)
         if time.time() > due_s - 1:
             raise RuntimeError(f"taking {jobs} jobs took too long; they are due already")
@@ -228,7 +263,8 @@ def _outcome(notes: Notes, jobs: int, took_s: float, cpu_s: float) -> dict[str, 
 
 
 @contextmanager
-def graphile(mixed_jobs: int = 0, standbys: int = 0) -> Iterator[Peer]:
+def graphile(mixed_jobs: int = 0, standbys: int = 0, slots: int = 0) -> Iterator[Peer]:
+    """With `slots`, a worker has its default batching instead of the fast preset."""
     import psycopg  # noqa: PLC0415 -- a tool of the tests, not of the project
 
     node = shutil.which("node")
@@ -251,9 +287,8 @@ def graphile(mixed_jobs: int = 0, standbys: int = 0) -> Iterator[Peer]:
 
         def work(number: int) -> Callable[[], Notes]:
             notes, log = folder / f"w{number}.json", folder / f"w{number}.log"
-            started = processes.start(
-                [node, program, "work", uri, notes, *plan], log, env={"NO_LOG_SUCCESS": "1"}
-            )
+            env = {"NO_LOG_SUCCESS": "1", "PEER_SLOTS": str(slots)}
+            started = processes.start([node, program, "work", uri, notes, *plan], log, env=env)
 
             def end() -> Notes:
                 processes.end(started)
@@ -302,9 +337,11 @@ def _write_mixed(folder: Path, count: int) -> Path:
 
 
 @contextmanager
-def celery() -> Iterator[Peer]:
+def celery(slots: int = 0) -> Iterator[Peer]:
+    """With `slots`, a worker has that many processes, and Redis syncs each write."""
     with scratch() as (folder, processes):
-        env = {"PEER_BROKER": redis(folder, processes), "PYTHONPATH": str(HERE)}
+        broker = redis(folder, processes, "always" if slots else "everysec")
+        env = {"PEER_BROKER": broker, "PYTHONPATH": str(HERE)}
 
         def call(*words: object) -> float:
             command = [PYTHON, HERE / "celery_tasks.py", *map(str, words)]
@@ -316,7 +353,8 @@ def celery() -> Iterator[Peer]:
         def work(number: int) -> Callable[[], Notes]:
             notes = folder / f"w{number}.notes"
             notes.touch()
-            words = ["-m", "celery", "-A", "celery_tasks", "worker", "-P", "prefork", "-c", "1"]
+            words = ["-m", "celery", "-A", "celery_tasks", "worker", "-P", "prefork"]
+            words += ["-c", str(slots or 1)]
             quiet = ["--loglevel=ERROR", "--without-gossip", "--without-mingle", "-n", f"w{number}"]
             started = processes.start(
                 [PYTHON, *words, *quiet],
@@ -331,10 +369,13 @@ def celery() -> Iterator[Peer]:
 
             return end
 
+        def until_empty() -> None:
+            call("wait")
+
         yield Peer(
             processes,
             lambda count, due_s: call("enqueue", count, due_s),
-            lambda: _poll_while(lambda: call("left") > 0),
+            until_empty,
             work,
             CELERY_PER_S,
         )

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from bench._cluster import CLOCK_TICK_HZ
+from bench._cluster import tree_cpu_s
 
 PATIENCE_S = 60.0
 TOOLS = Path(".tools/peers")
@@ -48,27 +48,8 @@ class Processes:
         return process
 
     def cpu_s(self) -> float:
-        """CPU seconds of all of them and of all that they have started.
-
-        By descent: the processes of PostgreSQL are each in a session of their own.
-        """
-        parents: dict[int, int] = {}
-        ticks: dict[int, int] = {}
-        for entry in Path("/proc").iterdir():
-            if not entry.name.isdigit():
-                continue
-            with contextlib.suppress(OSError):
-                fields = (entry / "stat").read_text().rpartition(")")[2].split()
-                parents[int(entry.name)] = int(fields[1])
-                ticks[int(entry.name)] = sum(int(field) for field in fields[11:15])
-        ours = {process.pid for process in self._started}
-
-        def is_ours(pid: int) -> bool:
-            while pid not in ours and pid in parents:
-                pid = parents[pid]
-            return pid in ours
-
-        return sum(used for pid, used in ticks.items() if is_ours(pid)) / CLOCK_TICK_HZ
+        """CPU seconds of all of them and of all that they have started."""
+        return sum(tree_cpu_s({str(each.pid): each.pid for each in self._started}).values())
 
     def end(self, process: subprocess.Popen[bytes]) -> None:
         """Asks it to end, and waits."""
@@ -177,8 +158,8 @@ def _until(what: str, condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def redis(folder: Path, processes: Processes) -> str:
-    """A server that writes its log each second; returns how to connect, as a URI."""
+def redis(folder: Path, processes: Processes, sync: str) -> str:
+    """Starts a server that syncs its log `always` or `everysec`, and returns its URI."""
     if not PYTHON.exists():
         raise Missing("run make bench-peers, which installs Celery and Redis")
     found = subprocess.run(
@@ -191,7 +172,7 @@ def redis(folder: Path, processes: Processes) -> str:
     if not server:
         raise Missing("there is no redis-server")
     socket = folder / "redis.sock"
-    durable = ["--appendonly", "yes", "--appendfsync", "everysec", "--save", ""]
+    durable = ["--appendonly", "yes", "--appendfsync", sync, "--save", ""]
     processes.start(
         [server, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable],
         folder / "redis.log",

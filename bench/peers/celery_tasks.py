@@ -1,7 +1,7 @@
 """What Celery does in a comparison, in an environment of its own that `make bench-peers` makes.
 
 python celery_tasks.py enqueue COUNT DUE_S   prints the seconds that it took
-python celery_tasks.py left                  prints how much the broker still holds
+python celery_tasks.py wait                  prints the seconds until the broker held no task
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ import time
 from datetime import UTC, datetime
 
 from celery import Celery
+
+PATIENCE_S = 600
 
 app = Celery("peers", broker=os.environ["PEER_BROKER"])
 app.conf.update(
@@ -39,14 +41,20 @@ def enqueue(count: int, due_s: float) -> None:
     print(time.monotonic() - began)
 
 
-def left() -> None:
+def wait() -> None:
+    began = time.monotonic()
     with app.connection_for_read() as connection:
         client = connection.default_channel.client
-        print(client.llen("celery") + client.hlen("unacked"))
+        while client.llen("celery") + client.hlen("unacked"):
+            if time.monotonic() - began > PATIENCE_S:
+                sys.exit("the queue was not worked off")
+            time.sleep(0.02)
+    print(time.monotonic() - began, flush=True)
+    os._exit(0)  # the caller takes the time at this process's exit
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "enqueue":
         enqueue(int(sys.argv[2]), float(sys.argv[3]))
     else:
-        left()
+        wait()

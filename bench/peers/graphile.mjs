@@ -1,9 +1,10 @@
-// What graphile-worker does in a comparison: migrate, take jobs in bulk, or work with its fast preset.
+// What graphile-worker does in a comparison: migrate, take jobs in bulk, or work.
 //
 //     node graphile.mjs migrate CONNECTION
 //     node graphile.mjs enqueue CONNECTION COUNT DUE_MS   prints the seconds that it took
 //     node graphile.mjs work    CONNECTION NOTES          until SIGTERM; notes each start at its end
 //
+// A worker uses the fast preset, or the default batching if PEER_SLOTS is above 0.
 // A further argument names a folder with the mixed workload: jobs.json and tasks.json.
 import { readFileSync, writeFileSync } from "node:fs";
 import { makeWorkerUtils, run, runMigrations } from "graphile-worker";
@@ -35,19 +36,19 @@ async function work(notes, folder) {
     if (failsEvery && job.attempts === 1 && number % failsEvery === 0) throw new Error("a planned failure");
     starts.push([number, job.run_at.getTime(), Date.now()]);
   };
+  const slots = Number(process.env.PEER_SLOTS);
+  const fast = {
+    concurrentJobs: 24,
+    maxPoolSize: 25,
+    localQueue: { size: 500 },
+    completeJobBatchDelay: 0,
+    failJobBatchDelay: 0,
+    ...(folder && { pollInterval: 100 }),
+  };
   const runner = await run({
     connectionString,
     noHandleSignals: true,
-    preset: {
-      worker: {
-        concurrentJobs: 24,
-        maxPoolSize: 25,
-        localQueue: { size: 500 },
-        completeJobBatchDelay: 0,
-        failJobBatchDelay: 0,
-        ...(folder && { pollInterval: 100 }),
-      },
-    },
+    preset: { worker: slots ? { concurrentJobs: slots, pollInterval: 100 } : fast },
     taskList: Object.fromEntries(names.map((name) => [name, task])),
   });
   console.log("ready");

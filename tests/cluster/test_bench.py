@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import _scripted, punctual
+from bench import _scripted, ordinary, punctual
 from bench._cluster import Start
 from bench.mixed import FAULTS, run_once
 from bench.peers.__main__ import compare
@@ -131,3 +131,11 @@ async def test_a_scripted_session_reports_only_confirmed_leases(confirmed_by):
         ]
     assert sent[-1].completions.successes.runs == started
     assert sent[-1].completions.credit.slots == 5
+
+
+@pytest.mark.parametrize("shape", ["function:2x8", "https:1x8"])
+def test_ordinary_work_is_measured_with_and_without_tocsin(monkeypatch, shape):
+    monkeypatch.chdir(ROOT)
+    found = ordinary.run_once(shape, jobs=50, nodes=1)
+    assert found["all_us"] >= found["leader_us"] + found["workers_us"] - 1 > 0
+    assert found["overhead_us"] == found["all_us"] - found["bare_us"]

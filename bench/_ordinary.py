@@ -1,0 +1,95 @@
+"""The work of `bench.ordinary`, and the processes that do it outside the built-in workers.
+
+python -m bench._ordinary site PORT [PEM]            answers every request with "ok"
+python -m bench._ordinary worker CONFIG SLOTS        runs the handlers `function` and `slow`
+python -m bench._ordinary bare KIND COUNT SLOTS URL PEM   does the work without Tocsin
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import http.client
+import logging
+import os
+import random
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
+
+COMMAND = "echo hi"
+SLOW_S = (0.05, 0.5)
+
+log = logging.getLogger("app")
+
+
+def function() -> None:
+    log.info("done")
+
+
+def slow(number: int) -> float:
+    """Returns how long it kept its slot busy."""
+    began = time.monotonic()
+    time.sleep(random.Random(number).uniform(*SLOW_S))
+    return time.monotonic() - began
+
+
+def _get(url: str, tls: ssl.SSLContext) -> None:
+    parts = urlsplit(url)
+    with contextlib.closing(
+        http.client.HTTPSConnection(parts.netloc, context=tls)
+        if parts.scheme == "https"
+        else http.client.HTTPConnection(parts.netloc)
+    ) as connection:
+        connection.request("GET", "/")
+        connection.getresponse().read()
+
+
+def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
+    """Prints the CPU seconds that the work took."""
+    work: Callable[[], object] = function
+    if kind == "command":
+        work = functools.partial(subprocess.run, ["/bin/sh", "-c", COMMAND], capture_output=True)
+    elif kind in ("http", "https"):
+        work = functools.partial(_get, url, ssl.create_default_context(cafile=pem))
+    used = sum(os.times()[:4])
+    with ThreadPoolExecutor(int(slots)) as threads:
+        list(threads.map(lambda _: work(), range(int(count))))
+    print(sum(os.times()[:4]) - used)
+
+
+def _worker(config: str, slots: str) -> None:
+    import tocsin  # noqa: PLC0415 - the bare work runs without it
+
+    worker = tocsin.Worker(config, slots=int(slots))
+    worker.add_handler("function", lambda context: function())
+    worker.add_handler("slow", lambda context, number: slow(number))
+    worker.run()
+
+
+async def _site(port: str, pem: str = "") -> None:
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
+            while await reader.readuntil(b"\r\n\r\n"):
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+
+    tls = None
+    if pem:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(pem)
+    server = await asyncio.start_server(answer, "127.0.0.1", int(port), backlog=1000, ssl=tls)
+    await server.serve_forever()
+
+
+if __name__ == "__main__":
+    what, *arguments = sys.argv[1:]
+    logging.basicConfig(level=logging.INFO)
+    if what == "site":
+        asyncio.run(_site(*arguments))
+    else:
+        {"bare": _bare, "worker": _worker}[what](*arguments)
