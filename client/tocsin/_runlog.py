@@ -13,10 +13,12 @@ if TYPE_CHECKING:
 HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head and its tail
 TAIL_BYTES = 32 * 1024 * 1024
 CHUNK_BYTES = 512 * 1024  # per request
+BATCH_CHUNKS_MAX = 200  # of different logs in one request; together at most CHUNK_BYTES
 POLL_S = 0.25  # between reads that find nothing new
 HANDOVER_MAX_S = 3600.0  # for a removed node to copy its logs to the members
 
 APPEND_PATH = "/v1/logs/append"
+APPEND_MANY_PATH = "/v1/logs/append-many"
 READ_PATH = "/v1/logs/read"
 IDENTITY_PATH = "/v1/logs/member/identity"
 

@@ -22,6 +22,7 @@ EXEMPT = {
         GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
+        LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications
     """,
     "it does not change what runs": """

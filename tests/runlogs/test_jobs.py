@@ -10,9 +10,11 @@ import threading
 import pytest
 
 from tests.docs.pages import block
-from tests.support.api import until
+from tests.support.api import DEADLINE_S, until
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, NotFound, RetryPolicy, RunState, Worker
+from tocsin._transport.web import WebClient
+from tocsin.worker._logs import Uploader
 from tocsin.workers.shell import create_shell_worker
 from tocsin_node.runlogs.store import Store
 
@@ -151,3 +153,36 @@ async def test_a_stored_log_records_its_namespace_and_whether_it_failed(site, co
     (log,) = site.logs_on("n1")
     held = Store(log.parent, 0).holding(log.name)
     assert (held.namespace, held.failed) == ("team", bool(code))
+
+
+@pytest.mark.parametrize("takes_batches", [True, False])
+async def test_short_logs_share_requests_unless_a_web_process_is_too_old(
+    tmp_path, monkeypatch, takes_batches
+):
+    paths, post = [], WebClient.post_any
+
+    def note(self, urls, path, *arguments, **options):
+        paths.append(path)
+        return post(self, urls, path, *arguments, **options)
+
+    monkeypatch.setattr(WebClient, "post_any", note)
+    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 600)
+    monkeypatch.setattr("tocsin.worker._logs.TICK_S", 0.01)
+    monkeypatch.setattr("tocsin_node.runlogs.cluster.PUT_PATIENCE_S", 60)
+    if not takes_batches:
+        monkeypatch.setattr("tocsin.worker._logs.APPEND_MANY_PATH", "/v1/logs/unknown")
+    is_due = Uploader._is_due  # Nothing is uploaded until the worker stops.
+    monkeypatch.setattr(Uploader, "_is_due", lambda self, log: self._closing and is_due(self, log))
+    async with web_cluster(tmp_path, 3) as site:
+        worker = Worker(site.config.path)
+        worker.add_handler("say", lambda context: print(context.run))
+        await site.client.create_job(Job(name="say", handler="say"))
+        async with working(worker):
+            runs = [run.name for run in await site.client.trigger_many(["say"] * 10)]
+            for run in runs:
+                await site.client.wait_run(run, DEADLINE_S)
+        singles = [] if takes_batches else ["/v1/logs/append"] * 10
+        assert paths[1:] == singles
+        assert sum(len(site.logs_on(node)) for node in site.servers) == 20
+        for run in runs:
+            assert await site.read(run) == f"{run}\n".encode()

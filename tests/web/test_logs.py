@@ -141,6 +141,26 @@ async def test_only_the_teams_operators_read_and_only_the_attempts_worker_writes
     assert await site.read(RUN) == b"private"
 
 
+async def test_a_batch_stores_only_the_logs_that_its_sender_may_write(site):
+    await site.teams.root.create("blue/job", lease_duration={"seconds": 300})
+    await site.teams.root.trigger("blue/job", request_id="2")
+    theirs = await (await (await site.teams.user("worker:blue")).work("blue")).lease()
+    foreign = chunk(theirs, 0, b"forged") | {"run": theirs.run}
+    unknown = chunk(site.lease, 0, b"forged") | {"fencing_token": site.lease.fencing_token - 1}
+    own = [chunk(site.lease, 0, b"one "), chunk(site.lease, 4, b"two", last=True)]
+    for path in ("append-many", "member/put-many"):
+        send = functools.partial(site.http, f"/v1/logs/{path}", token=site.worker.secret)
+        assert (await send({"chunks": [foreign, *own]})).status == 403
+        for count in (0, 201):
+            assert (await send({"chunks": own[:1] * count})).status == 400
+        response = await send({"chunks": [own[0], foreign, unknown, own[1]]})
+        assert response.content == b"[true,false,false,true]"
+        assert await site.read(RUN) == b"one two"
+        if path == "append-many":
+            assert sum(len(site.logs_on(node)) for node in site.servers) == 2
+    assert await site.read(theirs.run) == b""
+
+
 async def test_revoking_a_token_ends_its_follow(site):
     user = await site.teams.user("operator:red")
     async with site.open(f"{LOG}&format=events&follow=1", token=user.secret) as response:

@@ -23,11 +23,36 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class LocateLogRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class Other(_message.Message):
+        """An attempt whose log the caller wants to write."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        RUN_FIELD_NUMBER: _builtins.int
+        FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+        run: _builtins.str
+        """The run's full name."""
+        fencing_token: _builtins.int
+        """The attempt's fencing token."""
+        def __init__(
+            self,
+            *,
+            run: _builtins.str = ...,
+            fencing_token: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "run", b"run"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     RUN_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
     FENCING_TOKEN_FIELD_NUMBER: _builtins.int
     WRITE_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
     run: _builtins.str
     """The run, as in `GetRunRequest`. If empty, only `stores` and `principal` are returned."""
     attempt: _builtins.int
@@ -38,6 +63,10 @@ class LocateLogRequest(_message.Message):
     """Check that the caller is the attempt's worker, rather than an operator of its namespace."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    @_builtins.property
+    def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocateLogRequest.Other]:
+        """With `write`: more attempts of the same shard, at most 200. See `other_keys`."""
+
     def __init__(
         self,
         *,
@@ -46,10 +75,11 @@ class LocateLogRequest(_message.Message):
         fencing_token: _builtins.int = ...,
         write: _builtins.bool = ...,
         stale_ok: _builtins.bool = ...,
+        others: _abc.Iterable[Global___LocateLogRequest.Other] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "fencing_token", b"fencing_token", "run", b"run", "stale_ok", b"stale_ok", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "fencing_token", b"fencing_token", "others", b"others", "run", b"run", "stale_ok", b"stale_ok", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -89,6 +119,7 @@ class LocateLogResponse(_message.Message):
     EXCERPT_FIELD_NUMBER: _builtins.int
     EXCERPT_IS_WHOLE_FIELD_NUMBER: _builtins.int
     MAX_LOG_FOLLOWERS_FIELD_NUMBER: _builtins.int
+    OTHER_KEYS_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
     """The caller's name. Empty without access control."""
     run: _builtins.str
@@ -113,6 +144,12 @@ class LocateLogResponse(_message.Message):
     def ended_duration(self) -> _duration_pb2.Duration:
         """Time since the attempt ended. Unset while it runs, and with `write`."""
 
+    @_builtins.property
+    def other_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The `key` of each of the request's `others`. It is empty if the caller may not write that log,
+        or this node does not know the attempt.
+        """
+
     def __init__(
         self,
         *,
@@ -126,10 +163,11 @@ class LocateLogResponse(_message.Message):
         excerpt: _builtins.bytes = ...,
         excerpt_is_whole: _builtins.bool = ...,
         max_log_followers: _builtins.int = ...,
+        other_keys: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ended_duration", b"ended_duration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "ended_duration", b"ended_duration", "excerpt", b"excerpt", "excerpt_is_whole", b"excerpt_is_whole", "fencing_token", b"fencing_token", "key", b"key", "max_log_followers", b"max_log_followers", "principal", b"principal", "run", b"run", "stores", b"stores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "ended_duration", b"ended_duration", "excerpt", b"excerpt", "excerpt_is_whole", b"excerpt_is_whole", "fencing_token", b"fencing_token", "key", b"key", "max_log_followers", b"max_log_followers", "other_keys", b"other_keys", "principal", b"principal", "run", b"run", "stores", b"stores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

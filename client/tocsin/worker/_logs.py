@@ -9,19 +9,20 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import itertools
 import json
 import logging
 import os
 import random
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, web_access
+from tocsin._runlog import APPEND_MANY_PATH, APPEND_PATH, BATCH_CHUNKS_MAX, CHUNK_BYTES, web_access
 from tocsin._transport.channel import Router, quiet_poller
-from tocsin.errors import ApiError, NotAllowed, Unavailable
+from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound, Unavailable
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._output import RESULT_BYTES_MAX
 from tocsin.worker._spool import Budget, Spool
@@ -39,6 +40,7 @@ DISCOVER_EVERY_S = 30.0
 WARN_EVERY_S = 60.0
 TIMEOUT_S = 10.0
 UPLOADS_MAX = 4  # concurrent uploads
+SMALL_BYTES = 16 * 1024  # chunks up to this size share a request
 LOGS_MAX = 20_000  # logs kept at once; more than a worker has slots
 # The most output, as JSON, that fits in a result beside its other fields.
 EXCERPT_BYTES = RESULT_BYTES_MAX - 2048
@@ -56,6 +58,30 @@ class _Log:
     # that fits in the excerpt needs no upload.
     in_report: bool = True
     rejected: bool = False
+
+
+@dataclass(slots=True)
+class _Chunk:
+    """The next part of a log to upload."""
+
+    log: _Log
+    offset: int
+    data: bytes
+
+    def body(self) -> dict[str, Any]:
+        entry, (run, token) = self.log, self.log.lease.key
+        return {
+            "run": run,
+            "fencing_token": token,
+            "offset": self.offset,
+            "data": base64.b64encode(self.data).decode(),
+            "last": entry.ended is not None and self.end == entry.spool.size,
+            "failed": entry.lease.failed,
+        }
+
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.data)
 
 
 class Uploader:
@@ -137,6 +163,11 @@ class Uploader:
                     continue
                 try:
                     await self._upload_all(pool, due)
+                    if (
+                        all(each.spool.sent == each.spool.size for each in due)
+                        and not self._closing
+                    ):
+                        await asyncio.sleep(TICK_S)  # so that the next logs share a request
                 except Exception as error:
                     self._warn(f"upload failed: {error}")
                     self._retry_at = self._discover_at = time.monotonic() + RETRY_S
@@ -172,7 +203,14 @@ class Uploader:
                 if self._urls is None:
                     raise
             self._discover_at = time.monotonic() + DISCOVER_EVERY_S
-        waiting = iter(due)
+        sent: set[Key] = set()
+        for batch in _batches(due) if self._urls else ():
+            if len(batch) > 1 and not self._closed:
+                try:
+                    sent |= await self._upload_batch(pool, batch)
+                except Unavailable:
+                    break  # the single uploads below report it
+        waiting = (entry for entry in due if entry.lease.key not in sent)
 
         async def upload() -> None:
             for entry in waiting:
@@ -184,33 +222,44 @@ class Uploader:
             if error is not None:
                 raise error
 
+    async def _upload_batch(self, pool: Router, batch: list[_Chunk]) -> set[Key]:
+        """Returns the attempts whose chunks were stored. The others are sent one by one.
+
+        That also covers a web process of an older release, which takes no batches.
+        """
+        try:
+            stored = await self._post(pool, APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
+        except (InvalidArgument, NotAllowed, NotFound):
+            return set()
+        sent = list(itertools.compress(batch, stored))
+        for chunk in sent:
+            self._release(chunk.log, chunk.end)
+        return {chunk.log.lease.key for chunk in sent}
+
     async def _upload(self, pool: Router, entry: _Log) -> None:
-        spool, (run, token) = entry.spool, entry.lease.key
-        end = spool.size
+        end = entry.spool.size
         if self._urls and not entry.rejected:
-            offset, data = spool.peek()
-            end = offset + len(data)
-            body = {
-                "run": run,
-                "fencing_token": token,
-                "offset": offset,
-                "data": base64.b64encode(data).decode(),
-                "last": entry.ended is not None and end == spool.size,
-                "failed": entry.lease.failed,
-            }
-            post = self._web_client().post_any
+            chunk = _Chunk(entry, *entry.spool.peek())
+            end = chunk.end
             try:
-                await asyncio.to_thread(post, self._urls, APPEND_PATH, body, **web_access(pool))
+                await self._post(pool, APPEND_PATH, chunk.body())
             except ApiError as error:
                 is_rotating = isinstance(error, NotAllowed) and error.reason == "UNAUTHENTICATED"
                 if isinstance(error, Unavailable) or is_rotating:
                     raise
-                self._warn(f"the log of {run} was rejected: {error}")
+                self._warn(f"the log of {entry.lease.run} was rejected: {error}")
                 entry.rejected = True
-        spool.release(end)
+        self._release(entry, end)
+
+    def _release(self, entry: _Log, end: int) -> None:
+        entry.spool.release(end)
         entry.due = time.monotonic() + UPLOAD_EVERY_S
-        if entry.ended is not None and end == spool.size:
+        if entry.ended is not None and end == entry.spool.size:
             self._drop(entry)
+
+    async def _post(self, pool: Router, path: str, body: dict[str, Any]) -> Any:
+        post = self._web_client().post_any
+        return await asyncio.to_thread(post, self._urls or (), path, body, **web_access(pool))
 
     def _web_client(self) -> WebClient:
         from tocsin._transport.web import WebClient  # noqa: PLC0415 - many workers never upload
@@ -222,6 +271,22 @@ class Uploader:
         if time.monotonic() >= self._warn_at:
             self._warn_at = time.monotonic() + WARN_EVERY_S
             log.warning("run logs: %s", problem)
+
+
+def _batches(logs: list[_Log]) -> Iterator[list[_Chunk]]:
+    """Groups the small chunks by shard, within the limits of one request."""
+    small = [e for e in logs if not e.rejected and e.spool.size - e.spool.sent <= SMALL_BYTES]
+    batch: list[_Chunk] = []
+    size = 0
+    for entry in sorted(small, key=lambda each: each.lease.shard):
+        chunk = _Chunk(entry, *entry.spool.peek())
+        size += len(chunk.data)
+        is_full = len(batch) == BATCH_CHUNKS_MAX or size > CHUNK_BYTES
+        if batch and (is_full or entry.lease.shard != batch[0].log.lease.shard):
+            yield batch
+            batch, size = [], len(chunk.data)
+        batch.append(chunk)
+    yield batch
 
 
 def _fits_excerpt(spool: Spool) -> bool:

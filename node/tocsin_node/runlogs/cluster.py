@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import itertools
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
-from tocsin._runlog import CHUNK_BYTES, POLL_S
+from tocsin._runlog import BATCH_CHUNKS_MAX, CHUNK_BYTES, POLL_S
 from tocsin.errors import ApiError, NotAllowed, NotFound, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.runlogs.calls import Calls, Peers, Shared
@@ -42,6 +44,17 @@ class Chunk(Position):
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES)] = b""
     last: bool = False
     failed: bool = False  # the attempt has ended without success
+
+
+class Chunks(Struct):
+    """Chunks of different logs of one shard."""
+
+    chunks: Annotated[list[Chunk], Meta(min_length=1, max_length=BATCH_CHUNKS_MAX)]
+
+    @property
+    def run(self) -> str:
+        """The run whose shard checks them all."""
+        return self.chunks[0].run
 
 
 class Page(Struct):
@@ -97,8 +110,7 @@ class ClusterLogs:
     async def append(self, token: str, chunk: Chunk) -> int:
         """Returns the number of copies made, which is at least one."""
         found = await self._check(token, chunk)
-        members = ranked(found.key, found.stores)
-        members.sort(key=lambda member: self._is_suspect(found, member))
+        members = self._members_for(found, found.key)
         copies, problems = 0, []
         asked: dict[asyncio.Task[object], str] = {}
         while copies < COPIES:
@@ -126,6 +138,34 @@ class ClusterLogs:
             raise Unavailable(f"no member can store the log: {'; '.join(problems)}")
         return copies
 
+    async def append_many(self, token: str, batch: Chunks) -> list[bool]:
+        """Stores small chunks with one call to each member. Returns which ones got all copies.
+
+        The caller passes the others to `append`, which tries other members and explains a refusal.
+        """
+        found, keys = await self._check_many(token, batch)
+        places: dict[str, list[int]] = defaultdict(list)  # in the batch, by member
+        for place, key in enumerate(keys):
+            for member in self._members_for(found, key)[:COPIES] if key else ():
+                places[member].append(place)
+        copies = Counter[int]()
+
+        async def put(member: str) -> None:
+            chunks = [batch.chunks[place] for place in places[member]]
+            if member == self._node_id:
+                stored = await self._store_many(found, [keys[at] for at in places[member]], chunks)
+            else:
+                url = found.stores[member]
+                stored = await self._peers.call(url, "put-many", Chunks(chunks), token)
+            copies.update(itertools.compress(places[member], stored))
+
+        asked = {self._calls.start(put(member)): member for member in places}
+        if asked:
+            _, slow = await asyncio.wait(asked, timeout=PUT_PATIENCE_S)
+            self._overdue |= {asked[task]: task for task in slow}
+        wanted = max(1, min(COPIES, len(found.stores)))
+        return [copies[place] >= wanted for place in range(len(batch.chunks))]
+
     async def read(self, token: str, at: Position) -> Page:
         found = await self._check(token, at)
         running = not found.HasField("ended_duration")
@@ -146,14 +186,35 @@ class ClusterLogs:
     async def put(self, token: str, chunk: Chunk) -> None:
         """Stores a chunk on this member."""
         found = await self._check(token, chunk)
-        await asyncio.to_thread(
-            self._own().append,
-            found.key,
-            found.principal,
+        await asyncio.to_thread(self._write, found.key, found.principal, found.run, chunk)
+
+    async def put_many(self, token: str, batch: Chunks) -> list[bool]:
+        """Stores chunks on this member, and returns which ones it took."""
+        return await self._store_many(*await self._check_many(token, batch), batch.chunks)
+
+    async def _store_many(
+        self, found: LocateLogResponse, keys: list[str], chunks: list[Chunk]
+    ) -> list[bool]:
+        def write(key: str, chunk: Chunk) -> bool:
+            try:
+                self._write(
+                    key, found.principal, found.run if key == found.key else chunk.run, chunk
+                )
+            except ApiError:
+                return False
+            return True
+
+        pairs = zip(keys, chunks, strict=False)
+        return await asyncio.to_thread(lambda: [bool(key) and write(key, c) for key, c in pairs])
+
+    def _write(self, key: str, principal: str, run: str, chunk: Chunk) -> None:
+        self._own().append(
+            key,
+            principal,
             chunk.offset,
             chunk.data,
             last=chunk.last,
-            job="/".join(found.run.split("/")[:2]),
+            job="/".join(run.split("/")[:2]),
             failed=chunk.failed,
         )
 
@@ -171,6 +232,10 @@ class ClusterLogs:
         if self._store is None:
             raise Unavailable("this web process stores no logs")
         return self._store
+
+    def _members_for(self, found: LocateLogResponse, key: str) -> list[str]:
+        """The members in the order in which they are asked to store a log."""
+        return sorted(ranked(key, found.stores), key=lambda member: self._is_suspect(found, member))
 
     def _is_suspect(self, found: LocateLogResponse, member: str) -> bool:
         if member in self._overdue and not self._overdue[member].done():
@@ -257,6 +322,18 @@ class ClusterLogs:
             return await self.locate(token, request, confirm=False)
 
         return await self._checks.get((token, at.run, at.fencing_token, write), RECHECK_S, ask)
+
+    async def _check_many(self, token: str, batch: Chunks) -> tuple[LocateLogResponse, list[str]]:
+        """Also returns each chunk's key, or "" if the caller may not write it.
+
+        A node of an older release returns only the first.
+        """
+        first, *others = batch.chunks
+        request = LocateLogRequest(run=first.run, fencing_token=first.fencing_token, write=True)
+        for each in others:
+            request.others.add(run=each.run, fencing_token=each.fencing_token)
+        found = await self.locate(token, request, confirm=False)
+        return found, [found.key, *found.other_keys]
 
     async def _locate_anywhere(self, token: str, request: LocateLogRequest) -> LocateLogResponse:
         """Asks a follower, and this process's own node if the follower is slow."""

@@ -90,6 +90,7 @@ class Store:
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
         self._folder = folder
+        self._disk = folder.parent  # exists before the first log does
         self._clock = HostClock()  # file times are the host's, not the cluster's
         self._free_min = raft_margin_bytes + ABOVE_RAFT_MARGIN_BYTES
         self._limits = limits or Limits()
@@ -120,17 +121,17 @@ class Store:
         failed: bool = False,
     ) -> None:
         """Stores a chunk of a log of `job`. Raises Unavailable if the disk cannot take it."""
+        owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
+        digest = hashlib.sha256(job.encode()).hexdigest()[:16]
         with self._writing(key, len(data)):
-            owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
-            digest = hashlib.sha256(job.encode()).hexdigest()[:16]
             held = self._open(key, owner, digest, namespace_of(job))
             if held.final_size is None:
                 if failed:
-                    (self._path(key) / "failed").touch()
+                    self._add_to(key, "failed")
                 start = max(offset, held.end)
                 self._write(key, held, start, data[start - offset :])
                 if last:
-                    (self._path(key) / f"end-{max(start, offset + len(data))}").touch()
+                    self._add_to(key, f"end-{max(start, offset + len(data))}")
 
     def fill(self, copy: Copy) -> None:
         """Stores what is missing here of another member's copy, and keeps the log's age."""
@@ -140,12 +141,12 @@ class Store:
             for low, high in _outside(copy.offset, end, held.segments):
                 self._write(copy.key, held, low, copy.data[low - copy.offset : high - copy.offset])
             if copy.failed:
-                (path / "failed").touch()
+                self._add_to(copy.key, "failed")
             if copy.last and held.final_size is None and end >= held.end:
-                (path / f"end-{end}").touch()
+                self._add_to(copy.key, f"end-{end}")
             idle_s = copy.idle_s if held.idle_s is None else min(copy.idle_s, held.idle_s)
             written_s = self._clock.wall_ms() / 1000 - max(0.0, idle_s)
-            for file in path.iterdir():
+            for file in Path(path).iterdir():
                 os.utime(file, (written_s, written_s))
             self._is_sorted = False
 
@@ -207,7 +208,7 @@ class Store:
             if start <= offset < end:
                 with (
                     contextlib.suppress(OSError),
-                    (self._path(key) / str(start)).open("rb") as file,
+                    Path(self._path(key), str(start)).open("rb") as file,
                 ):
                     file.seek(offset - start)
                     return file.read(CHUNK_BYTES)
@@ -223,12 +224,22 @@ class Store:
                     return
                 self._delete(key)
 
-    def _path(self, key: str) -> Path:
+    def _path(self, key: str) -> str:
+        """Text, because `Path` objects would double the cost of storing a short log."""
         assert _KEY.fullmatch(key), "a key is a SHA-256 that a node computed"
-        return self._folder / key
+        return f"{self._folder}/{key}"
+
+    def _add_to(self, key: str, name: str, data: bytes = b"") -> None:
+        """Appends to a file of a log, which is created if it is missing."""
+        file = os.open(f"{self._path(key)}/{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
+        try:
+            while data:
+                data = data[os.write(file, data) :]
+        finally:
+            os.close(file)
 
     def _has_room(self, size: int) -> bool:
-        return shutil.disk_usage(self._folder.parent).free - size >= self._free_min
+        return shutil.disk_usage(self._disk).free - size >= self._free_min
 
     @contextlib.contextmanager
     def _writing(self, key: str, size: int) -> Iterator[None]:
@@ -249,13 +260,16 @@ class Store:
         """Creates a log, or checks that it is the owner's."""
         path, held = self._path(key), self.holding(key)
         if not held.owner:
-            self._folder.mkdir(mode=0o700, exist_ok=True)
-            path.mkdir(exist_ok=True)
-            (path / owner).touch()
+            try:
+                os.mkdir(path)
+            except (FileExistsError, FileNotFoundError):
+                self._folder.mkdir(mode=0o700, exist_ok=True)
+                Path(path).mkdir(exist_ok=True)
+            self._add_to(key, owner)
         elif held.owner != owner:
             raise NotAllowed("the log belongs to another principal", reason="PERMISSION_DENIED")
         if job and not held.job:
-            (path / f"of-{job}-{namespace}").touch()
+            self._add_to(key, f"of-{job}-{namespace}")
         return held
 
     def _write(self, key: str, held: Holding, offset: int, data: bytes) -> None:
@@ -267,15 +281,14 @@ class Store:
         while position < offset + len(data):
             start = starts.get(position, position) if position % step else position
             part = data[position - offset :][: step - position % step]
-            with (self._path(key) / str(start)).open("ab") as file:
-                file.write(part)
+            self._add_to(key, str(start), part)
             position += len(part)
 
     def _cut_middle(self, key: str) -> Holding:
         held = self.holding(key)
         for segment in held.segments[:-1]:
             if self._limits.head_bytes <= segment[0] < held.end - self._limits.tail_bytes:
-                (self._path(key) / str(segment[0])).unlink(missing_ok=True)
+                Path(self._path(key), str(segment[0])).unlink(missing_ok=True)
                 held.segments.remove(segment)
         return held
 

@@ -12,6 +12,7 @@ from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.rules import capacity
+from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
@@ -36,6 +37,8 @@ def _locate(
         return response
     faults, state, token = Violations(), replica.state, request.fencing_token
     name = admission.run_name(request.run, "run", faults)
+    if len(request.others) > _runlog.BATCH_CHUNKS_MAX:
+        faults.expected("others", len(request.others), f"at most {_runlog.BATCH_CHUNKS_MAX}")
     faults.refuse_if_any()
     if not request.write:
         caller.require(Role.OPERATOR, namespace_of(name), "to read logs")
@@ -49,10 +52,10 @@ def _locate(
     if attempt is None:
         problem = "has no such attempt" if run.attempts else "has not started"
         raise RequestError("ATTEMPT_NOT_FOUND", f"run {name} {problem}", detail={"run": name})
-    # The start time is part of the log's key, because a run name and fencing token can be used
-    # again after a restore.
-    identity = f"{name}\n{attempt.fencing_token}\n{attempt.start_time.ToMilliseconds()}"
-    response.key = hashlib.sha256(identity.encode()).hexdigest()
+    response.key = _key(name, attempt.fencing_token, attempt.start_time.ToMilliseconds())
+    if request.write:
+        others = request.others
+        response.other_keys.extend(_writable_key(state, caller, each) for each in others)
     response.run, response.attempt = name, attempt.number
     response.fencing_token = attempt.fencing_token
     response.max_log_followers = capacity.quota(state, shares.LOG_FOLLOWERS, namespace_of(name))
@@ -61,6 +64,23 @@ def _locate(
         response.ended_duration.FromMilliseconds(max(0, ended_ms))
         response.excerpt, response.excerpt_is_whole = _runlog.excerpt(run, attempt)
     return response
+
+
+def _key(run: str, token: int, start_time_ms: int) -> str:
+    """Includes the start time, because a run name and token can be used again after a restore."""
+    return hashlib.sha256(f"{run}\n{token}\n{start_time_ms}".encode()).hexdigest()
+
+
+def _writable_key(state: State, caller: Caller, wanted: log_pb2.LocateLogRequest.Other) -> str:
+    """The key of an attempt's log; "" if there is no such attempt or the caller may not write."""
+    name, token = wanted.run, wanted.fencing_token
+    run = state.runs.get(name)
+    if run is None or not (caller is ANONYMOUS or may_report(state, caller, name, token)):
+        return ""
+    if run.lease is not None and run.lease.token == token:
+        return _key(name, token, run.lease.grant_time_ms)
+    starts = [each.start_time_ms for each in run.attempts if each.token == token]
+    return _key(name, token, starts[-1]) if starts else ""
 
 
 def log_stores(replica: Replica) -> dict[str, str]:

@@ -21,13 +21,20 @@ from starlette.routing import Route
 
 from tocsin._display import Renderer
 from tocsin._log_chunk import LogChunk
-from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, IDENTITY_PATH, POLL_S, READ_PATH
+from tocsin._runlog import (
+    APPEND_MANY_PATH,
+    APPEND_PATH,
+    CHUNK_BYTES,
+    IDENTITY_PATH,
+    POLL_S,
+    READ_PATH,
+)
 from tocsin.errors import Overloaded, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.calls import MEMBER_PATH
-from tocsin_node.runlogs.cluster import Chunk, ClusterLogs, Position
+from tocsin_node.runlogs.cluster import Chunk, Chunks, ClusterLogs, Position
 from tocsin_node.runlogs.repair import InventoryRequest, Repair
 from tocsin_node.runlogs.store import Copy, Offset, Store
 from tocsin_node.runtime.tasks import keep_running
@@ -205,7 +212,9 @@ def _output(offset: int, size: int, text: str) -> bytes:
 
 
 def _call(
-    path: str, kind: type[Position], method: Callable[[ClusterLogs, str, Any], Awaitable[object]]
+    path: str,
+    kind: type[Position | Chunks],
+    method: Callable[[ClusterLogs, str, Any], Awaitable[object]],
 ) -> Route:
     async def endpoint(request: Request) -> Response:
         token, state = token_of(request), request.app.state
@@ -263,8 +272,10 @@ def _json(result: object) -> Response:
 ROUTES = [
     Route(PATH, _read),
     _call(APPEND_PATH, Chunk, ClusterLogs.append),
+    _call(APPEND_MANY_PATH, Chunks, ClusterLogs.append_many),
     _call(READ_PATH, Position, ClusterLogs.read),
     _call(MEMBER_PATH + "put", Chunk, ClusterLogs.put),
+    _call(MEMBER_PATH + "put-many", Chunks, ClusterLogs.put_many),
     _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
     _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
     Route(IDENTITY_PATH, _identity, methods=["POST"]),
