@@ -24,6 +24,7 @@ class Site:
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.requests: list[tuple[str, str, dict[str, str], bytes]] = []
+        self.ports: list[int] = []  # the client's, for each request
         self.answers: dict[str, Answer] = {}
         self.default = ok
         self.released = threading.Event()
@@ -35,6 +36,7 @@ class Site:
             def handle_one(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
                 site.requests.append((self.command, self.path, dict(self.headers), body))
+                site.ports.append(self.client_address[1])
                 answer = site.answers.get(self.path.partition("?")[0], site.default)
                 with contextlib.suppress(OSError):  # the client may be gone, which some tests want
                     answer(self)

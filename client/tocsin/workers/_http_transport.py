@@ -26,6 +26,7 @@ from tocsin.workers._addresses import (
     matches_host,
     resolved,
 )
+from tocsin.workers._http_connections import Connection, IdleConnections
 from tocsin.workers.http_payload import check_url
 
 READ_BYTES_MAX = 1024 * 1024  # of a response; the rest is not waited for
@@ -79,6 +80,8 @@ class Response:
 
     def text(self) -> str:
         """The body in its declared charset, or else as UTF-8."""
+        if "charset" not in self.headers.get("content-type", "").lower():
+            return self.body.decode("utf-8", "replace")
         message = email.message.Message()
         with contextlib.suppress(LookupError, ValueError):
             message["content-type"] = self.headers.get("content-type", "")
@@ -89,11 +92,25 @@ class Response:
 
 
 class Transport(httpcore.NetworkBackend):
-    """The connections of one attempt, one at a time. Any thread may call `abort`."""
+    """The connections of one attempt, one at a time. Any thread may call `abort`.
+
+    Args:
+        idle: connections that this attempt may reuse and add to, unless it uses the proxy.
+        namespace: only attempts of one namespace share a connection.
+    """
 
     def __init__(
-        self, policy: AddressPolicy, tls: ssl.SSLContext, proxy: Proxy | None, timeout_s: float
+        self,
+        policy: AddressPolicy,
+        tls: ssl.SSLContext,
+        proxy: Proxy | None,
+        timeout_s: float,
+        *,
+        idle: IdleConnections | None = None,
+        namespace: str = "",
     ) -> None:
+        self._idle = idle
+        self._namespace = namespace
         self._policy = policy
         self._tls = tls
         self._proxy = proxy
@@ -116,14 +133,22 @@ class Transport(httpcore.NetworkBackend):
             host = f"[{host}]" if ":" in host else host
         self._proxied = proxy is not None
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        fields = {"Host": parts.netloc, "Connection": "close", **headers}
+        address = httpcore.URL(scheme=parts.scheme, host=host, port=parts.port, target=target)
+        channel: contextlib.AbstractContextManager[
+            httpcore.ConnectionPool | httpcore.HTTPConnection
+        ]
+        if self._idle is None or proxy is not None:
+            channel, headers = self._pool(proxy), {"Connection": "close", **headers}
+        else:
+            channel = self._shared(self._idle, address.origin)
+        fields = {"Host": parts.netloc, **headers}
         if body is None and method in ("PATCH", "POST", "PUT"):
             body = b""  # sends Content-Length: 0
         with (
-            self._pool(proxy) as pool,
-            pool.stream(
+            channel as sender,
+            sender.stream(
                 method,
-                httpcore.URL(scheme=parts.scheme, host=host, port=parts.port, target=target),
+                address,
                 headers=[(name, text.encode("latin-1").strip()) for name, text in fields.items()],
                 content=body,
             ) as response,
@@ -156,6 +181,30 @@ class Transport(httpcore.NetworkBackend):
                 if self._socket is not None:
                     self._socket.close()
                 self._socket = None
+
+    @contextlib.contextmanager
+    def _shared(
+        self, idle: IdleConnections, origin: httpcore.Origin
+    ) -> Iterator[httpcore.HTTPConnection]:
+        key = self._namespace, origin.scheme, origin.host, origin.port
+        connection = idle.take(key) or Connection(
+            httpcore.HTTPConnection(origin, self._tls, network_backend=self)
+        )
+        is_complete = False
+        try:
+            with self._lock:
+                self._socket = connection.handle
+                self._check_active()
+            yield connection.http
+            is_complete = True
+        finally:
+            with self._lock:
+                connection.handle, self._socket = self._socket, None
+                is_complete &= not self._aborted
+            if is_complete:
+                idle.put(key, connection)
+            else:
+                connection.close()
 
     def connect_tcp(self, host: str, port: int, *_: Any, **__: Any) -> httpcore.NetworkStream:
         """Called by httpcore to connect to the target or to the proxy."""

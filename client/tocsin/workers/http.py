@@ -1,8 +1,8 @@
 """The HTTP worker: sends a job's request and checks the response.
 
-Each request has its own connection, which is closed when the attempt must stop. Redirects are
-followed only if the job allows them. Each address is checked before connecting, and only a bounded
-part of the response is read. Proxy settings in the environment are ignored.
+A request's connection is closed when the attempt must stop. Redirects are followed only if the job
+allows them. Each address is checked before connecting, and only a bounded part of the response is
+read. Proxy settings in the environment are ignored.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
 from tocsin.worker._secrets import PART_LENGTH_MIN, Masker, Secrets, invalid_secret, namespace_of
 from tocsin.workers._addresses import AddressPolicy, AddressRefused
 from tocsin.workers._blocking import call_until_stopped
+from tocsin.workers._http_connections import IdleConnections
 from tocsin.workers._http_transport import Proxy, Response, Transport
 from tocsin.workers.http_payload import (
     HANDLER,
@@ -88,14 +89,18 @@ def create_http_worker(
     """
     allowed = policy or AddressPolicy()
     secure = tls or client_context()
-    secrets = Secrets(secrets_dir)
+    secrets, idle = Secrets(secrets_dir), IdleConnections()
 
     def handle(context: Context, payload: bytes) -> dict[str, Any]:
         try:
             request = HttpPayload.from_json_bytes(payload)
         except (HttpPayloadError, TypeError) as error:
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
-        return run_http(context, request, policy=allowed, tls=secure, proxy=proxy, secrets=secrets)
+        # A server may close an idle connection just as it is reused, which fails the attempt.
+        shared = idle if context.attempt < context.max_attempts else None
+        return run_http(
+            context, request, policy=allowed, tls=secure, proxy=proxy, secrets=secrets, idle=shared
+        )
 
     worker = Worker(
         endpoints,
@@ -122,6 +127,7 @@ def run_http(
     secrets: Secrets | None = None,
     mask: Sequence[str] = (),
     host_only: bool = False,
+    idle: IdleConnections | None = None,
 ) -> dict[str, Any]:
     """Makes a request and waits for its answer; blocks the calling thread.
 
@@ -129,6 +135,7 @@ def run_http(
         body: sent as it is, in place of the payload's.
         mask: values to mask in the result and in errors, besides those of secret headers.
         host_only: whether errors omit the path and query of URLs.
+        idle: the worker's open connections, all made with this `policy` and `tls`.
 
     Returns:
         {"status": 200, "url": the last one asked, "body": text, "body_truncated": whether it was
@@ -156,7 +163,12 @@ def run_http(
     if context.params:
         url, body = with_params(url, body, context.params)
     timeout_s = min(payload.timeout_s or _TIMEOUT_S_MAX, context.remaining() + _STOP_MARGIN_S)
-    transport = Transport(policy or AddressPolicy(), tls or client_context(), proxy, timeout_s)
+    policy, tls, namespace = (
+        policy or AddressPolicy(),
+        tls or client_context(),
+        namespace_of(context),
+    )
+    transport = Transport(policy, tls, proxy, timeout_s, idle=idle, namespace=namespace)
     masker = Masker(_spellings([*mask, *secret.values()]))
     call = _Call(payload, url, masker, host_only=host_only)
     try:

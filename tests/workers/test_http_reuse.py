@@ -1,0 +1,76 @@
+"""Which requests of the HTTP worker share a connection."""
+
+import socket
+import threading
+
+import pytest
+
+from tests.support.api import until
+from tests.support.http_site import ok, reply, site
+from tests.workers.test_http import LOCAL
+from tocsin import Job, RetryPolicy, RunState
+from tocsin.testing import Cluster
+from tocsin.workers import _http_connections
+from tocsin.workers._http_transport import READ_BYTES_MAX
+from tocsin.workers.http import create_http_worker
+from tocsin.workers.http_payload import HttpPayload
+
+__all__ = ["site"]
+
+
+@pytest.fixture
+async def get(site, monkeypatch):
+    """Runs a job, and returns the port that its request came from."""
+    monkeypatch.setattr(_http_connections, "IDLE_S", 600)
+    monkeypatch.setattr(_http_connections, "AGE_MAX_S", 600)
+    pools = []
+
+    def no_sweep(self):
+        pools.append(self)
+
+    monkeypatch.setattr(_http_connections.IdleConnections, "_sweep", no_sweep)
+
+    async def get(job, path="/", attempts=2):
+        payload = HttpPayload(url=site.url + path).to_json_bytes()
+        retry = RetryPolicy(max_attempts=attempts)
+        await cluster.client.apply_job(
+            Job(name=job, handler="http", payload=payload, retry_policy=retry)
+        )
+        run = await cluster.client.wait_run((await cluster.client.trigger(job)).name, 30)
+        assert (run.state, run.attempt_count) == (RunState.SUCCEEDED, 1)
+        return site.ports[-1]
+
+    async with Cluster.embedded() as cluster:
+        await cluster.serve(create_http_worker(policy=LOCAL))
+        yield get
+    for pool in pools:
+        pool._close_old(float("inf"))
+
+
+async def test_only_one_namespace_shares_a_connection_and_never_at_the_last_attempt(get):
+    first = await get("red/a")
+    assert await get("blue/a") != first
+    assert await get("red/last", attempts=1) != first
+    assert await get("red/b") == first
+
+
+async def test_a_connection_is_not_reused_after_a_close_or_an_unread_response(get, site):
+    closed = threading.Event()
+
+    def answer_and_close(request):
+        ok(request)
+        request.connection.shutdown(socket.SHUT_RDWR)
+        closed.set()
+
+    site.answers = {"/close": answer_and_close, "/long": reply(200, bytes(2 * READ_BYTES_MAX))}
+    site.answers["/last"] = reply(200, Connection="close")
+    ports = [await get("red/a", "/close")]
+    await until(closed.is_set)
+    ports += [await get("red/a", "/long"), await get("red/a", "/last")]
+    assert len({*ports, await get("red/a")}) == 4
+
+
+@pytest.mark.parametrize("limit", ["IDLE_S", "AGE_MAX_S", "IDLE_MAX"])
+async def test_connections_are_kept_only_within_the_limits(get, monkeypatch, limit):
+    monkeypatch.setattr(_http_connections, limit, 0)
+    assert await get("red/a") != await get("red/a")
