@@ -11,6 +11,7 @@ from tocsin.worker._lease import Key, Lease
 
 REPORTS_IN_FLIGHT_MAX = 8  # unanswered frames; more would delay heartbeats too long
 REPORT_EVERY = 0.01  # seconds between two frames, unless the reports fill one
+REPORT_SIBLINGS = 0.002  # seconds that a report waits for those of attempts that still run
 REPORT_BEHIND = 0.1  # replaces REPORT_EVERY while a frame is unanswered, as the node is busy
 REPORT_BUSY = 0.25  # seconds to collect reports while other runs are waiting to start
 REPORT_BYTES_MAX = 1024 * 1024  # size limit of a frame, far below the gRPC message limit
@@ -30,6 +31,7 @@ class Reports:
     Attributes:
         uses_groups: whether the leader accepts successes as parallel lists, and the worker's free
             slots (credit) in the same frame.
+        gathering_since: when the oldest unsent report was added.
     """
 
     def __init__(self, unacknowledged: Mapping[Key, Ended]) -> None:
@@ -40,7 +42,7 @@ class Reports:
         self._unanswered: dict[int, list[Ended]] = {}  # by frame number
         self._seq = 0
         self._sent_time = -math.inf
-        self._gathering_since = -math.inf
+        self.gathering_since = -math.inf
 
     def welcomed(self, welcome: worker_pb2.Welcome) -> None:
         self.batch_max = welcome.max_batch or BATCH_DEFAULT
@@ -48,22 +50,28 @@ class Reports:
 
     def add(self, ends: Sequence[Ended], now: float) -> None:
         if not self.unsent:
-            self._gathering_since = now
+            self.gathering_since = now
         self.unsent.extend(ends)
 
     def answered(self, seq: int) -> Sequence[Ended]:
         """The reports of a frame that the leader has answered."""
         return self._unanswered.pop(seq, ())
 
-    def due(self, *, is_busy: bool) -> float:
-        """When to send a frame. The first report goes at once, and later ones are batched."""
+    def due(self, *, slots: int, is_busy: bool, is_running: bool) -> float:
+        """When to send a frame. A lone report goes at once, and so does one for every slot.
+
+        Args:
+            is_busy: runs are waiting for their handlers to be called.
+            is_running: other attempts are running. Those that started together often end together.
+        """
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
-        if len(self.unsent) >= self.batch_max:
+        if len(self.unsent) >= min(slots, self.batch_max):
             return -math.inf
         if is_busy:
-            return self._gathering_since + REPORT_BUSY
-        return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
+            return self.gathering_since + REPORT_BUSY
+        paced = self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
+        return max(paced, self.gathering_since + REPORT_SIBLINGS) if is_running else paced
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
         """Builds the next frame. None if every unsent report has been acknowledged or dropped."""

@@ -31,7 +31,15 @@ from tocsin.worker._connection import HOME, TICK, Connection
 from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
-from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
+from tocsin.worker._reports import (
+    REPORT_BYTES_MAX,
+    REPORT_EVERY,
+    Ended,
+    Item,
+    Report,
+    Reports,
+    wire_lease,
+)
 from tocsin.worker._sharing import Share
 
 if TYPE_CHECKING:
@@ -635,7 +643,9 @@ class Session:
 
     def _reports_due(self) -> float:
         is_busy = self._worker.start_window.is_limiting and self.count_unbegun() > 0
-        return self._reports.due(is_busy=is_busy)
+        return self._reports.due(
+            slots=self._identity.slots, is_busy=is_busy, is_running=bool(self._running)
+        )
 
     # Checkpoints
 
@@ -678,6 +688,9 @@ class Session:
                 return float("-inf")  # another shard has been given these slots
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
                 return self._credit_sent + COALESCE_LITTLE
+        if self._reports.unsent and self._reports.uses_groups:
+            # The reports' frame carries the credit, so that the leader commits both together.
+            return max(self._credit_sent + COALESCE, self._reports.gathering_since + REPORT_EVERY)
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:

@@ -1,7 +1,7 @@
-"""Lets workers' reports and retries share the next log entry while fires are being batched.
+"""Lets workers' reports and retries share a log entry that is about to be proposed anyway.
 
-Under steady load the leader commits an entry for each batch of fires anyway, and a small entry
-costs every node as much as several runs do.
+That is the next batch of fires under steady load, or the grant that refills the worker's slots. A
+small entry costs every node as much as several runs do.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable
 
 GATHER_MS = 50  # the longest that a fire or a report waits for a batch
+REFILL_MS = 2  # the longest that a report waits for the grant that follows it
 
 
 class Gathering:
@@ -36,13 +37,15 @@ class Gathering:
         """As `last_tick_ms`, but rounds up."""
         return time_ms + -time_ms % GATHER_MS if time_ms < self.until_ms else time_ms
 
-    async def wait(self) -> None:
-        """Returns when something else is proposed, or at once if the cluster is quiet."""
-        if not self.is_active():
+    async def wait(self, *, expects_grant: bool = False) -> None:
+        """Returns when something else is proposed, or at once if nothing is expected."""
+        is_active = self.is_active()
+        if not (is_active or expects_grant):
             return
         loop = asyncio.get_running_loop()
         if self._timer is None:
-            self._timer = loop.call_later(GATHER_MS / 1_000, self.release)
+            wait_ms = GATHER_MS if is_active else REFILL_MS
+            self._timer = loop.call_later(wait_ms / 1_000, self.release)
         self._waiting.append(released := loop.create_future())
         await released
 

@@ -43,8 +43,14 @@ class ReportMerger:
         self._open: _Merged | None = None  # the group that still accepts reports
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def offer(self, reports: Sequence[Command | Group], callback: Callback) -> bool:
-        """Takes the reports of a frame if they are a few successes; returns whether it did."""
+    def offer(
+        self, reports: Sequence[Command | Group], callback: Callback, *, expects_grant: bool = False
+    ) -> bool:
+        """Takes the reports of a frame if they are a few successes; returns whether it did.
+
+        Args:
+            expects_grant: the dispatcher is about to refill the worker's slots.
+        """
         own = reports[0] if len(reports) == 1 else None
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
             return False
@@ -55,7 +61,7 @@ class ReportMerger:
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:
             merged = self._open = _Merged()
-            task = spawn(self._propose(merged), "storing merged reports")
+            task = spawn(self._propose(merged, expects_grant), "storing merged reports")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         group, start = merged.group, len(merged.group.runs)
@@ -66,8 +72,8 @@ class ReportMerger:
         merged.parts.append((slice(start, len(group.runs)), callback))
         return True
 
-    async def _propose(self, merged: _Merged) -> None:
-        await self._replica.gathering.wait()
+    async def _propose(self, merged: _Merged, expects_grant: bool) -> None:
+        await self._replica.gathering.wait(expects_grant=expects_grant)
         if self._open is merged:
             self._open = None
         results = None

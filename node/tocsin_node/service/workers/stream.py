@@ -213,6 +213,10 @@ class SessionStream:
         session = self._session
         return session is not None and self._service.dispatcher.sessions.expects_runs(session)
 
+    def _awaits_grant(self) -> bool:
+        """Whether the dispatcher's next pass will probably propose a grant to this worker."""
+        return self._session is not None and self._session.free() > 0 and self.expects_runs()
+
     def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None:
         self._send(_Frame(heartbeat_ack=ack), may_wait=not urgent)
 
@@ -481,7 +485,8 @@ class SessionStream:
         await self._reports.acquire()
         self._reads = True
         commands = self._commands_of(completions)
-        if not self._service.reports.offer(commands, partial(self._merged, completions)):
+        merged = partial(self._merged, completions)
+        if not self._service.reports.offer(commands, merged, expects_grant=self._awaits_grant()):
             self._start_report(completions, commands)
 
     def _commands_of(self, completions: worker_pb2.Completions) -> Sequence[Command | Group]:
