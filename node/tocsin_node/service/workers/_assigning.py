@@ -15,14 +15,15 @@ from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 
-# A group of assignments lists each distinct time once, and gives an index into that list for each
-# run. This maps the field with the indexes to the field with the list.
+# To save space, a group of assignments lists each distinct timeout or due time once, and gives each
+# run an index into that list. This maps the proto field that holds the indexes to the field that
+# holds the list.
 _TIMES = {
     "attempt_timeout_indexes": "distinct_attempt_timeout",
     "due_time_indexes": "distinct_due_time",
 }
-# The job fields that a group of assignments can list per run (as "columns"), if the worker supports
-# that.
+# Reads the job fields that may differ between the runs of one group of assignments. The group then
+# has a list with a value per run (a "column"), which not all workers support.
 _column_values = attrgetter("handler", "queue", "retry.max_attempts", "attempt_timeout_ms")
 
 
@@ -116,7 +117,8 @@ def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assi
     for assigned in runs:
         run, spec, _ = assigned
         if spec.params:
-            groups[run.name].append(assigned)  # parameter values differ for each run
+            # a group of its own, as each run has its own parameters
+            groups[run.name].append(assigned)
             continue
         if not in_columns:
             own = _column_values(spec), run.origin.due_time_ms

@@ -1,11 +1,12 @@
 """Writes the checkpoints (saved progress of attempts) of one worker session to the Raft log.
 
-frames --> newest checkpoint per lease --> one write at a time --> acknowledged once applied
+Checkpoints are written one batch at a time, and acknowledged once they are applied. Each lease has
+at most one checkpoint being written and one waiting, which is always the newest. An older
+checkpoint therefore never overwrites a newer one, even when writes are retried, and memory is
+bounded by the number of leases.
 
-Each lease has at most one checkpoint in flight and one waiting, which is always the newest. An
-older checkpoint therefore never overwrites a newer one, even when writes are retried, and memory is
-bounded by the number of leases. Nothing else in the session waits for checkpoints, because a low
-disk or a full proposal queue can keep such user data out of the log for hours.
+Nothing else in the session waits for checkpoints, because a nearly full disk or a full proposal
+queue can keep them out of the log for hours.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _Key = tuple[str, int]  # run and fencing token
 
 
 class _Pending(NamedTuple):
-    seq: int  # the sequence number of the frame that carried it
+    seq: int  # the sequence number of the frame that carried the checkpoint
     lease: worker_pb2.Lease
     data: bytes
 
@@ -79,7 +80,7 @@ class Checkpoints:
         self._queued.set()
 
     def stop(self) -> None:
-        """Stops proposing, because a newer session of the worker may have newer checkpoints."""
+        """Stops writing when the session ends, as the worker's next one may save newer data."""
         self._stopped = True
 
     async def write(self) -> None:
@@ -100,8 +101,9 @@ class Checkpoints:
             results = await self._replica.execute_many(commands)
         except RaftError as error:
             log.info("could not confirm checkpoints from worker %s: %s", self._name(), error)
-            # Requeue the batch, but keep any newer checkpoints. If the batch was applied after all,
-            # later proposals still follow it in the log.
+            # Queue the batch again, except where a newer checkpoint of the same lease is waiting.
+            # If the failed write is applied after all, it still precedes later writes in the log,
+            # so it cannot overwrite them.
             self._pending = batch | self._pending
             await asyncio.sleep(RETRY_S)
             self._reject_ended()
@@ -157,13 +159,16 @@ class Checkpoints:
 
 
 def outcome_of(result: Result) -> tuple[worker_pb2.CompletionOutcome.ValueType, int]:
-    """The outcome of a report or checkpoint, with the run's current token if it is FENCED."""
+    """Converts the result of a report or checkpoint to the outcome that the worker is sent.
+
+    The second value is the run's current fencing token if the outcome is FENCED, and otherwise 0.
+    """
     if not isinstance(result, Rejected):
         if result.repeated:
             return worker_pb2.COMPLETION_OUTCOME_ALREADY_APPLIED, 0
         return worker_pb2.COMPLETION_OUTCOME_APPLIED, 0
-    # A namespace changes shard without its leases, so a report about one that is moving or has
-    # moved is outdated.
+    # Leases do not follow a namespace to another shard. A report about a run whose namespace is
+    # moving or has moved therefore refers to a lease that no longer exists.
     if result.reason in (Reason.RUN_NOT_FOUND, Reason.WRONG_SHARD, Reason.NAMESPACE_MOVING):
         return worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND, 0
     assert result.reason is Reason.FENCED, f"a report was refused: {result.message}"

@@ -1,8 +1,8 @@
-"""DrainWorker: asks a worker process to drain, and waits for its confirmation.
+"""DrainWorker: asks a worker process to finish its runs and exit, and waits for its confirmation.
 
-Only the worker remembers that it is draining, and it reports that to each new leader, so no log
-entry is needed. The call returns only after the worker confirms. A caller that gets no response
-retries on the next leader.
+A drain is not written to the Raft log. The worker itself remembers that it is draining, and reports
+that to each new leader. The call therefore returns only after the worker confirms. A caller that
+gets no response retries on the next leader.
 """
 
 from __future__ import annotations
@@ -15,21 +15,24 @@ from tocsin_node.clock import Clock
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
-ANSWER_WITHIN_S = 2.0  # shorter than a client's timeout for one try
+ANSWER_WITHIN_S = 2.0  # how long to wait for the worker; less than a client's timeout for one try
 # A new leader gives workers this long to reconnect before it answers that a worker is not found.
 RETURN_WITHIN_MS = 5_000
 DEADLINE_MS_MAX = 365 * 86_400_000
 
 
 def drain_deadline_ms(request: worker_pb2.DrainWorkerRequest, faults: Violations) -> int | None:
-    """The time after which handlers are stopped; None means no deadline."""
+    """Returns how long a draining worker may let its handlers run, or None for no limit."""
     if not request.HasField("deadline"):
         return None
     return duration_ms(request.deadline, "deadline", faults, least=0, most=DEADLINE_MS_MAX)
 
 
 def reported_deadline_ms(frame: worker_pb2.Drain) -> int | None:
-    """The deadline that a worker reports. It is only compared, so it needs no validation."""
+    """Returns the drain deadline that a worker reports, or None if it has none.
+
+    The value needs no validation, because it is only compared with a requested deadline.
+    """
     if not frame.HasField("deadline"):
         return None
     return frame.deadline.seconds * 1_000 + frame.deadline.nanos // 1_000_000
@@ -97,7 +100,7 @@ async def drained(
 
 
 def _drains_by(session: Session, deadline_ms: int | None) -> bool:
-    """Whether the worker has confirmed that it drains, with a deadline no later than this."""
+    """Whether the worker has confirmed that it is draining and will finish within `deadline_ms`."""
     if not session.draining or deadline_ms is None:
         return session.draining
     said_ms = session.drain_deadline_ms

@@ -19,8 +19,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
-# After each confirmation of leadership, wait 1 ms per this many workers, so that more heartbeats
-# share the next one.
+# After answering a batch of heartbeats, the leader pauses 1 ms per this many connected workers.
+# More heartbeats then collect, and share the next round of confirming leadership.
 SESSIONS_PER_PAUSE_MS = 10
 PAUSE_MS_MAX = 40
 
@@ -28,25 +28,25 @@ log = logging.getLogger(__name__)
 
 
 class Sender(Protocol):
-    """The stream that a heartbeat came from."""
+    """The worker's stream that a heartbeat came from, and that sends the reply."""
 
     def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None: ...
     def fail(self, error: Exception, what: str) -> None: ...
 
 
 class _Unanswered(NamedTuple):
-    """A heartbeat that waits for confirmation of leadership, and which leases it renewed."""
+    """A heartbeat whose reply waits until a majority confirms that this node still leads."""
 
     sender: Sender
     instance_id: str
     seq: int
     leases: list[worker_pb2.Lease]
-    named: list[tuple[str, int]]  # `leases` as run name and token
+    named: list[tuple[str, int]]  # the run name and fencing token of each of `leases`
     renewed: list[bool]
 
 
 class Heartbeats:
-    """The unanswered heartbeats of one node's sessions."""
+    """Renews leases for the heartbeats of all this node's workers, and answers them in batches."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, leases: Leases) -> None:
         self._replica = replica
@@ -56,9 +56,9 @@ class Heartbeats:
         self._task: asyncio.Task[None] | None = None
 
     def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
-        """Renews the leases now, and acknowledges them once leadership is confirmed.
+        """Renews the heartbeat's leases now, and replies once leadership is confirmed.
 
-        An unconfirmed renewal is safe: it can only delay an expiry.
+        It is safe to renew before the confirmation, because a renewal can only delay an expiry.
         """
         items, progress = heartbeat.items[:], self._dispatcher.progress
         leases = [item.lease for item in items]
@@ -85,14 +85,15 @@ class Heartbeats:
             batch, self._waiting = self._waiting, []
             try:
                 await self._leases.confirm()
-                # Work for as long between pauses as the reading of workers' frames does, so that
-                # heartbeats are answered as fast as they are read.
+                # Use a time slice as long as the one for reading workers' frames. With a shorter
+                # one, heartbeats could be read faster than they are answered.
                 time_slice = TimeSlice(self._replica.clock, SHARED_SLICE_MS)
                 for heard in batch:
                     await time_slice.pause_if_expired()
                     heard.sender.acknowledge(self._answer(heard), urgent=bool(heard.named))
             except RaftError as error:
-                # Without an answer, workers assume no renewal. They are redirected or try again.
+                # A worker that gets no reply assumes that its leases were not renewed. It sends
+                # another heartbeat, or is redirected to the new leader.
                 log.info("could not acknowledge %d heartbeats: %s", len(batch), error)
             except Exception as error:
                 for heard in batch:
@@ -104,7 +105,7 @@ class Heartbeats:
         ack = worker_pb2.HeartbeatAck(seq=heard.seq)
         runs, holds = self._replica.state.runs, self._leases.holds
         for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
-            # the lease may have ended since its renewal
+            # Check the lease again, because it may have ended since it was renewed.
             if not kept or not holds(run, token, heard.instance_id):
                 ack.lost.append(lease)
             elif runs[run].cancel_requested:

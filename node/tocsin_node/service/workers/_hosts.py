@@ -25,10 +25,13 @@ log = logging.getLogger(__name__)
 
 
 async def join(replica: Replica, session: Session, principal: str) -> str:
-    """Adds a new session's host to the roster, so that it gets `each_host` runs. Needs schema 6.
+    """Adds a new session's host to the roster, so that the worker gets `each_host` runs.
+
+    Does nothing until the cluster has been upgraded to command schema 6.
 
     Returns:
-        Why the roster has no room for the host, or "". A refused session gets no `each_host` runs.
+        An error message if the roster has no room for the host, and otherwise "". Without room, the
+            session continues but gets no `each_host` runs.
 
     Raises:
         RequestError: the host name belongs to another principal.

@@ -1,7 +1,7 @@
 """Combines the successes that several workers report at about the same time into one proposal.
 
-Each proposed group of successes has a fixed cost on every node. Without merging, a worker with few
-slots would cause that cost every few runs.
+Applying a `Successes` command has a fixed cost on every node, however few runs it lists. Without
+merging, a worker with few slots would cause that cost every few runs.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.workers._reports import GROUP_BYTES_MAX, RETRY_S
 
-SMALL_RUNS = 32  # a larger group is proposed by itself
+SMALL_RUNS = 32  # a frame with more successes than this is not merged with other frames
 
 log = logging.getLogger(__name__)
 
-# Receives the results of one session's reports, or None if the session must propose them itself.
-# Must not raise.
+# A function that receives the results of one frame's reports. It receives None if the merged
+# proposal failed, and the session must then propose the reports itself. It must not raise.
 Callback = Callable[[list[Result] | None], None]
 
 
@@ -36,27 +36,33 @@ class _Merged:
 
 
 class ReportMerger:
-    """Proposes each merged group once. Retries and errors are left to the sessions."""
+    """Merges small frames of successes from different workers, and proposes them together.
+
+    A merged proposal is tried only once. If it fails, each session retries its own reports.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._open: _Merged | None = None  # the group that still accepts reports
+        self._open: _Merged | None = None  # the next proposal, to which reports can still be added
         self._tasks: set[asyncio.Task[None]] = set()
 
     def offer(
         self, reports: Sequence[Command | Group], callback: Callback, *, expects_grant: bool = False
     ) -> bool:
-        """Takes the reports of a frame if they are a few successes; returns whether it did.
+        """Adds a frame's reports to the next merged proposal, if they are just a few successes.
+
+        Returns whether they were added. If not, the caller must propose them itself.
 
         Args:
-            expects_grant: the dispatcher is about to refill the worker's slots.
+            expects_grant: the dispatcher is about to grant this worker new runs.
         """
         own = reports[0] if len(reports) == 1 else None
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
             return False
         if splitting.work(self._replica.state, own) > len(own.runs):
-            # These successes cause extra work when applied, so the proposal could be split into
-            # several log entries. Every worker merged into it would have to wait for them all.
+            # Applying these successes creates many other runs, such as those of dependent jobs, so
+            # the proposal could be split into several log entries. Every worker whose reports were
+            # merged into the proposal would have to wait for all of those entries.
             return False
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:

@@ -19,9 +19,10 @@ from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
 from tocsin_node.service.workers._checkpoints import outcome_of
 
-BATCH_MAX = 1_000  # reports in one frame
+BATCH_MAX = 1_000  # most reports in one frame
 RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
-GROUP_BYTES_MAX = 32 * 1024  # most result bytes per group, so that it fits one log operation
+# Most bytes of results in one `Successes` command, so that the command fits in a Raft log entry.
+GROUP_BYTES_MAX = 32 * 1024
 RETRY_S = 0.2  # delay before reports with an unknown outcome are proposed again
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
@@ -29,9 +30,9 @@ DETAILS_BYTES_MAX = 64 * 1024
 
 
 def check_items(items: Sequence[Any], field: str, *, most: int) -> None:
-    """Raises RequestError if a frame has too many items, or a run name of impossible length.
+    """Raises RequestError if a frame has too many items, or a run name that is empty or too long.
 
-    These limits protect the log and the leader's memory, where the names end up.
+    The limits are needed because the run names are kept in the Raft log and the leader's memory.
     """
     _check_count(len(items), field, most=most)
     _check_runs([item.lease.run for item in items], f"{field}.lease.run")
@@ -74,10 +75,11 @@ def commands_of(
     """
 
     def is_grouped(item: worker_pb2.Completions.Item) -> bool:
-        """Whether a report goes to `_successes`, which packs successes into one command.
+        """Whether to pass a report to `_successes`, which packs many successes into one command.
 
-        A success with details does not, because that command cannot hold them. The exception is one
-        whose result is too large, because `_successes` turns it into a failure.
+        That command cannot hold a report's `details`, so a success with details gets a command of
+        its own. A success with an oversized result is always passed, because `_successes` is what
+        turns it into a failure.
         """
         return item.HasField("result") and (
             not item.HasField("details") or len(item.result) > result_bytes_max
@@ -104,7 +106,8 @@ def acknowledgements(
     """Builds the acknowledgement for a frame of reports that have been applied.
 
     Args:
-        in_groups: the worker treats unlisted reports as applied; otherwise all are listed.
+        in_groups: the worker assumes that a report was applied unless the acknowledgement lists it,
+            so only reports with another outcome are listed. If false, every report is listed.
     """
     acks = worker_pb2.CompletionAcks(seq=frame.seq, rest_applied=in_groups)
     items, successes = frame.items, frame.successes
@@ -127,7 +130,7 @@ def acknowledgements(
 def _successes(
     runs: list[str], tokens: list[int], results: list[bytes], result_bytes_max: int
 ) -> Iterator[Complete | Successes]:
-    """Groups reports of success, in order. A result over the limit fails its run."""
+    """Packs successes into commands, in order. A result that is too large fails its run instead."""
     if not any(results):
         yield Successes(runs, tokens, [])
         return
@@ -140,8 +143,8 @@ def _successes(
             group_bytes += size
             continue
         start = at + 1
-        # Fail the run for good: a truncated result would be useless, and a retry would return an
-        # equally large one.
+        # Fail the run without a retry. A truncated result would be useless, and a retry would
+        # return an equally large one.
         yield Complete(
             runs[at],
             tokens[at],
@@ -156,7 +159,7 @@ def _successes(
 
 
 def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Complete | Release:
-    """The command for a report that is not part of a group.
+    """Converts one report to a command of its own.
 
     Raises:
         RequestError: the report has no outcome.
@@ -189,7 +192,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Compl
 
 
 def _kind(text: str) -> str:
-    """Truncates an error kind and makes it printable, because it is logged and compared."""
+    """Truncates an error's kind and makes it printable, because kinds appear in log lines."""
     return admission.printable(text[:ERROR_KIND_LENGTH_MAX])[:ERROR_KIND_LENGTH_MAX]
 
 
@@ -199,7 +202,10 @@ def _retry_after_ms(seconds: int, nanos: int) -> int:
 
 
 def _head_and_tail(message: str) -> str:
-    """Shortens a message by cutting its middle, because a command's last output matters most."""
+    """Shortens an error message by cutting out its middle.
+
+    The end is kept because a failed shell command's last output usually explains the failure.
+    """
     if len(message) <= ERROR_MESSAGE_LENGTH_MAX:
         return message
     mark = "\n[...]\n"

@@ -11,16 +11,18 @@ from typing import Protocol
 from tocsin_node.runtime.slicing import ElapsedClock, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
-PULSE_S = 0.5  # between two checks for a silent worker
-KEEPALIVE_MS = 900  # idle time before a keepalive; heartbeat answers normally come sooner
+PULSE_S = 0.5  # interval between checks for a silent worker
+# A stream that has sent nothing for this long sends a keepalive frame. Normally the replies to a
+# worker's heartbeats are frequent enough to make that unnecessary.
+KEEPALIVE_MS = 900
 HOLD_CHECK_S = 0.02
-# Delayed frames are sent at the latest this long after the stream's last write, because a worker
-# that hears nothing for 1 s tries another node.
+# A stream may delay frames to send them together with new assignments, but only until this long
+# after its last write. A worker that hears nothing for 1 s tries another node.
 HOLD_MS_MAX = 700
 
 
 class Timed(Protocol):
-    """A session's stream."""
+    """The methods of a worker's `SessionStream` that the timers call."""
 
     def pulse(self) -> None: ...
     def keep_alive(self) -> None: ...
@@ -68,7 +70,7 @@ class SessionTimers:
         self._held.pop(stream, None)
 
     def hold(self, stream: Timed) -> None:
-        """Delays a stream's frames, so that they can share a write with expected assignments."""
+        """Delays a stream's queued frames, to send them with assignments that are expected soon."""
         self._held[stream] = None
         self._any_held.set()
 

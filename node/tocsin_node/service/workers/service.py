@@ -37,7 +37,7 @@ REDIRECT_RETRY_MS = 50
 SESSIONS_MAX = 10_000
 DRAIN_REASON_LENGTH_MAX = 256
 
-_BETWEEN = "\0"  # separates the ids in a page token; no id contains it
+_BETWEEN = "\0"  # separates the worker id and instance id in a page token; neither contains it
 
 
 class WorkerService:
@@ -47,7 +47,7 @@ class WorkerService:
         self.replica = replica
         self.dispatcher = dispatcher
         self.leases = leases
-        self.time_slice = SharedSlice(replica.clock)  # for the frames of all sessions
+        self.time_slice = SharedSlice(replica.clock)  # shared by the frames of all sessions
         self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases)
@@ -149,7 +149,7 @@ class WorkerService:
         return self.replica.engine.is_serving and self.dispatcher.started
 
     def redirect(self) -> worker_pb2.SessionResponse:
-        """A redirect to the leader, or a retry delay if no other node is known to lead."""
+        """Builds a frame with the leader's address, or with a retry delay if no other is known."""
         engine = self.replica.engine
         frame = worker_pb2.SessionResponse(redirect=worker_pb2.Redirect(term=engine.term))
         addresses = engine.members.addresses("api")

@@ -1,14 +1,15 @@
 """One worker session's stream: reads and validates its frames, and writes the responses.
 
-A Hello to a follower gets a Redirect, which ends the stream. The leader confirms its leadership,
-sends a Welcome, and then exchanges frames until either side ends the stream.
+A worker's first frame is a Hello. A follower answers with a Redirect, which ends the stream. The
+leader confirms its leadership, sends a Welcome, and then exchanges frames until either side ends
+the stream.
 
-The stream answers a heartbeat only after leadership is confirmed, writes reports to the log, and
-sends a frame at least once a second. It closes the session of a worker that is silent for five
-seconds or does not read. The leader loops decide renewals, grants and expiry.
+The stream answers a heartbeat only after leadership is confirmed, writes the worker's reports to
+the Raft log, and sends a frame at least once a second. It closes the session of a worker that is
+silent for five seconds or does not read. The loops in leader/ decide renewals, grants and expiry.
 
-The keepalive is an empty HeartbeatAck with seq 0. It acknowledges nothing, because a worker's
-heartbeats count from 1.
+When there is nothing else to send, the stream sends an empty HeartbeatAck with seq 0 as a
+keepalive. That frame acknowledges nothing, because a worker numbers its heartbeats from 1.
 """
 
 from __future__ import annotations
@@ -60,16 +61,17 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-QUIET_PULSES_MAX = 4  # a worker that is silent in this many checks in a row gets no runs
-SILENT_PULSES_MAX = 10  # after this many such checks, its session is closed
-SHARED_BYTES_MAX = 256 * 1024  # no more frames are added to a combined frame of this size
+QUIET_PULSES_MAX = 4  # a worker that is silent in this many consecutive checks gets no runs
+SILENT_PULSES_MAX = 10  # a worker that is silent in this many consecutive checks is disconnected
+SHARED_BYTES_MAX = 256 * 1024  # frames are combined into one message until it reaches this size
 FRAMES_MAX = 1_000  # most unsent frames; above this, the session is closed
-UNBLOCK_AFTER_S = 1.0  # time to send the last frames before the call is cancelled
+UNBLOCK_AFTER_S = 1.0  # how long an ended session may take to send its remaining frames
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
-# The number of reports per frame that workers are advised to send. A frame is one log operation.
+# Workers are advised to send at most this many reports per frame. The reports of a frame are
+# proposed to Raft together.
 REPORTS_ADVISED = 500
-BATCHES_IN_FLIGHT_MAX = 64  # most Completions frames of one worker that are not yet applied
+BATCHES_IN_FLIGHT_MAX = 64  # most frames of reports per worker that may wait to be applied
 
 log = logging.getLogger(__name__)
 
@@ -89,18 +91,20 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
-        # Which compact forms of assignments the worker supports; see `put_assignments`.
+        # Whether the worker accepts assignments in groups, and groups with a list of values per run
+        # (columns). Both make frames smaller; see `put_assignments`.
         self._reads_groups = self._reads_columns = False
         self._reads_confirmations = False
         self._shards: dict[int, Shard] = {}  # the list of shards that the worker was last sent
         self._handler = asyncio.current_task()
-        self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
+        # unsent frames, with their payload bytes
+        self._outgoing: deque[tuple[_Frame, int]] = deque()
         self._backlog_bytes = 0
         self._wake = asyncio.Event()
         self._ended = False
         self._refusal: RequestError | None = None
         self._silent_pulses = 0
-        self._reads = True  # False while reading waits for reports to be applied
+        self._reads = True  # False while reading is paused until earlier reports are applied
         self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
         self._report_tasks: set[asyncio.Task[None]] = set()
         self._checkpoints = Checkpoints(
@@ -113,10 +117,10 @@ class SessionStream:
         self._was_cut = False
 
     async def run(self) -> None:
-        """Serves until the session ends.
+        """Serves the worker until the session ends.
 
         Raises:
-            RequestError: the worker broke the rules of the session.
+            RequestError: the session ended with an error, such as an invalid frame.
         """
         tasks = [
             spawn(self._read(), "reading a worker stream"),
@@ -148,7 +152,7 @@ class SessionStream:
             self.fail(error, "checkpoints")
 
     def fail(self, error: Exception, what: str) -> None:
-        """Ends the session after an internal error, so its worker does not wait for answers."""
+        """Ends the session after an internal error, so that the worker does not wait in vain."""
         if not self._ended:
             name = self._name()
             log.error("internal error while handling %s of worker %s", what, name, exc_info=error)
@@ -174,9 +178,11 @@ class SessionStream:
             await self._wake.wait()
 
     def _next_frame(self) -> tuple[_Frame, int]:
-        """The oldest queued frame, combined with later ones if the worker supports that.
+        """Dequeues the next frame to send, and returns it with the size of its payloads.
 
-        One log entry often both acknowledges a worker's reports and grants it new runs.
+        Later frames are combined with it if the worker supports that. Several frames are often
+        queued at once, because one log entry both applies a worker's reports and grants it new
+        runs.
         """
         first, size_bytes = self._outgoing.popleft()
         if not (self._outgoing and self._reads_groups and _may_share(first)):
@@ -232,7 +238,7 @@ class SessionStream:
         self._cut_off = loop.call_later(UNBLOCK_AFTER_S, self._cut)
 
     def _cut(self) -> None:
-        """Cancels a handler that is blocked in a write because the worker does not read."""
+        """Cancels the RPC's task, which is blocked in a write because the worker does not read."""
         log.info("worker %s is not reading its stream; closing its session", self._name())
         if self._handler is not None:
             self._was_cut = True
@@ -243,11 +249,11 @@ class SessionStream:
             self.acknowledge(worker_pb2.HeartbeatAck(), urgent=True)
 
     def pulse(self) -> None:
-        """Detects a silent worker.
+        """Checks whether the worker has gone silent. `SessionTimers` calls this twice a second.
 
-        Silence is counted in calls of this method (pulses) instead of elapsed time, so a freeze of
-        this node counts as one pulse before the waiting frames are read. Pulses do not count while
-        reading is suspended.
+        Silence is measured in calls of this method ("pulses") instead of elapsed time. If this node
+        freezes, the whole freeze therefore counts as one pulse, and does not make the worker look
+        silent. Pulses are not counted while this node has paused reading from the worker.
         """
         if self._ended or self._session is None or not self._reads:
             return
@@ -261,9 +267,10 @@ class SessionStream:
             self._session.quiet = True
 
     def _follow_shards(self, session: Session, *, send: bool = True) -> None:
-        """Sends the worker the list of shards.
+        """Sends the current list of shards to a worker that supports shards, unless `send` is off.
 
-        After the first call, the worker is also told whether runs wait for it in this shard.
+        Once the cluster has shards, this also subscribes the worker to notices of whether this
+        shard has ready runs for it.
         """
         is_first, self._shards = not self._shards, dict(self._service.replica.state.sharding.shards)
         if session.reads_shards and self._shards:
@@ -342,8 +349,9 @@ class SessionStream:
                 if self._ended:
                     return
                 if undelivered:
-                    # A second frame proves that the Hello did not come from an abandoned
-                    # connection, so the leases that it did not list can be released.
+                    # `undelivered` releases the leases that the worker's Hello did not list. That
+                    # had to wait for a second frame, which proves that the Hello was not an
+                    # outdated one from a connection that the worker had abandoned.
                     self._service.leases.end_soon(undelivered)
                     undelivered = []
                 await self._take(frame)
@@ -359,7 +367,7 @@ class SessionStream:
             self._end()
 
     async def _greet(self, frame: worker_pb2.SessionRequest) -> list[Release]:
-        """Opens the session, and returns the releases of assignments that never arrived."""
+        """Opens the session. Returns a Release for each lease that never reached the worker."""
         if frame.WhichOneof("msg") != "hello":
             raise refuse_field("msg", frame.WhichOneof("msg"), "hello as the first frame")
         service, hello = self._service, frame.hello
@@ -369,7 +377,7 @@ class SessionStream:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         if hello.incarnation not in ("", service.replica.state.incarnation):
-            # Its leases date from before a restore, so all of them are void.
+            # The worker's leases date from before the cluster was restored, so all are void.
             log.warning(
                 "worker %s last connected to another cluster incarnation; discarding its leases",
                 hello.worker_id,
@@ -398,8 +406,9 @@ class SessionStream:
     def _undelivered(self, hello: worker_pb2.Hello) -> list[Release]:
         """Returns a Release for each lease that was granted to this worker but never reached it.
 
-        Such an assignment was lost in transit, often with the leader that sent it. Waiting for it
-        to expire would cost time, and an attempt that was never made.
+        Such an assignment was lost in transit, often because the leader that sent it failed.
+        Letting the lease expire instead would delay the run, and count an attempt that never
+        started.
         """
         named = {(lease.run, lease.fencing_token) for lease in hello.held}
         held = self._service.dispatcher.holders.held_by(hello.instance_id)
@@ -412,7 +421,8 @@ class SessionStream:
     def _welcome(self, hello: worker_pb2.Hello, renewals: list[bool]) -> worker_pb2.Welcome:
         """Builds the Welcome, which tells the worker which leases it has kept and which it lost.
 
-        A lease that was just renewed is checked again, because it may have ended since.
+        `renewals` says whether each lease in `hello.held` was renewed. A renewed lease is checked
+        again here, because it may have ended since its renewal.
         """
         replica = self._service.replica
         welcome = worker_pb2.Welcome(
@@ -538,10 +548,11 @@ class SessionStream:
             self.fail(error, "reports")
 
     async def _propose_reports(self, commands: Sequence[Command | Group]) -> list[Result]:
-        """Retries until the outcome is known. A report's fencing token makes that safe.
+        """Proposes reports, retrying until the outcome is known, and returns their results.
 
-        Nothing is acknowledged before then. If this node stops leading, the session and this task
-        end, and the worker sends its reports to the next leader.
+        Retrying is safe, because each report carries its lease's fencing token and so takes effect
+        only once. If this node stops leading, the session and this task end without acknowledging
+        the reports, and the worker sends them to the next leader.
         """
         replica, leases = self._service.replica, self._service.leases
         releases = [command for command in commands if isinstance(command, Release)]
