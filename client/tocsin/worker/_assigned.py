@@ -28,7 +28,7 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "host": lambda item: item.host,
     "event": lambda item: _convert.read_optional(Event, item, "event"),
     "trigger_traceparent": lambda item: item.traceparent,
-    "span_traceparent": lambda item: "",  # set when the span starts
+    "span_traceparent": lambda item: "",  # filled in when the attempt's tracing span starts
     "tracestate": lambda item: item.tracestate,
 }
 # A group message may carry a list with one value per run, which overrides the shared value of a
@@ -48,9 +48,9 @@ class Assignment:
     """The assignment of one run, or of a group of runs with the same settings.
 
     Attributes:
-        item: the message. For a group, it holds only the shared fields.
+        item: the protobuf message. For a group of runs, it holds only the fields that they share.
         duration: the lease duration in seconds.
-        handlers, timeouts: one per run; attempt timeouts are in seconds.
+        handlers, timeouts: each run's handler name, and its attempt timeout in seconds.
         known: cached `Context` fields that the whole group shares. `field` adds to it.
     """
 
@@ -81,7 +81,7 @@ class Assignment:
         self.known: dict[str, object] = {"attempt": self.attempt, "fencing_token": self.token}
 
     def field(self, name: str, index: int) -> object:
-        """Reads one of `FIELDS` for the run at `index` in the group."""
+        """Returns the `Context` field `name`, a key of `FIELDS`, for the group's run at `index`."""
         if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
             own = column[index]
             return self._group.distinct_due_time[own].ToDatetime(UTC) if name == "due_time" else own
@@ -93,5 +93,6 @@ class Assignment:
         return f"{run}#{uids[index]}" if uids else self.item.idempotency_key
 
 
-# A run's lease, assignment and payload, and its index in its group.
+# One assigned run: its lease, its assignment, its payload, and its index among the runs of that
+# assignment.
 Assigned = tuple[Lease, Assignment, bytes, int]

@@ -25,13 +25,16 @@ class Checkpoints:
         self._seq = 0
 
     def new_stream(self) -> None:
-        """Marks every checkpoint as unsent."""
+        """Marks every pending checkpoint as unsent, so that the new stream sends it again."""
         self._seq = 0
         for checkpoint in self.pending.values():
             checkpoint.seq = 0
 
     def add(self, key: Key, data: bytes, saved: concurrent.futures.Future[None]) -> None:
-        """Replaces the attempt's pending checkpoint; earlier callers now wait for this one."""
+        """Queues a checkpoint, replacing the attempt's pending one if there is one.
+
+        Callers that waited for the replaced checkpoint then wait for the new one.
+        """
         before = self.pending.get(key)
         waiting = [*before.waiting, saved] if before is not None else [saved]
         self.pending[key] = _Checkpoint(data, waiting)
@@ -67,7 +70,7 @@ class Checkpoints:
             self.acknowledge((item.lease.run, item.lease.fencing_token), frame.seq, error)
 
     def finish(self, key: Key, cause: ControlFlow | Overloaded | None) -> None:
-        """Removes a checkpoint and resolves its futures; with a `cause`, they fail."""
+        """Removes an attempt's checkpoint and completes its futures, with `cause` as any error."""
         checkpoint = self.pending.pop(key, None)
         for saved in checkpoint.waiting if checkpoint is not None else ():
             if not saved.set_running_or_notify_cancel():

@@ -17,17 +17,18 @@ from tocsin.worker._lease import CONFIRM_WITHIN
 log = logging.getLogger("tocsin.worker")
 
 HOME = 0  # the shard that every cluster has
-FIRST_FRAME_WITHIN = 3.0  # seconds allowed from dialling to Welcome or Redirect
+FIRST_FRAME_WITHIN = 3.0  # seconds to wait for a node's first frame after dialling it
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
-TICK = 0.25  # seconds between checks; the most by which a deadline is noticed late
+# Seconds between two checks of deadlines, and so the longest that a passed deadline goes unnoticed.
+TICK = 0.25
 # The longest pause between dials just after a stream has ended. Reconnecting quickly lets a new
 # leader confirm the leases that the worker was just assigned.
 URGENT_PAUSE_MAX = 0.2
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
-# A worker gives up after this many errors with a `_FATAL` code, and retries all others forever. One
-# is not enough, because a process that freezes during the handshake can be rejected through no
-# fault of its own.
+# A worker gives up after this many errors with a `_FATAL` code. It retries other errors forever.
+# One fatal error is not enough, because a valid worker can be rejected if its process freezes
+# during the handshake.
 REFUSALS_MAX = 2
 _FATAL = frozenset(
     {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}
@@ -43,7 +44,7 @@ class Handshake(NamedTuple):
 
 
 class Connection:
-    """Chooses which node to dial and when. Keeps no state about leases."""
+    """Chooses which node to dial and when, and opens the stream. Keeps no state about leases."""
 
     def __init__(self, pool: Pool, clock: Callable[[], float], shard: int = HOME) -> None:
         self.frame_time = clock()  # when the last frame arrived; the stream's reader updates it
@@ -51,23 +52,24 @@ class Connection:
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
-        # The leader's node id if the latest stream is relayed to it by another process, or else
-        # empty.
+        # The leader's node ID if another process relays the latest stream to the leader. Empty if
+        # the stream is direct.
         self._relayed_to = ""
         self._is_pinned = shard != HOME
-        pool.logs_leader = False  # leader changes are logged here, after the handshake
+        pool.logs_leader = False  # `_log_welcome` logs the leader, so the pool need not
         self._clock = clock
         self._retry = Retry()
         self._avoid: str | None = None
         self._welcomed = False  # the leader accepted the latest stream
         self._disconnected_since = clock()
         self._warned = False
-        self._suspended = False  # the token's suspension was logged since the last session
+        # Whether a warning that the access token is suspended was logged since the last session.
+        self._suspended = False
         self._refusals = 0
         self._left: tuple[float, Failure] | None = None  # when the last stream ended, and how
 
     def start(self) -> None:
-        """Marks the start of the search for a leader."""
+        """Starts timing the search for a leader, and logs it for the home shard."""
         self._disconnected_since = self._clock()
         if self._shard == HOME:
             log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
@@ -90,7 +92,8 @@ class Connection:
         try:
             async with asyncio.timeout(FIRST_FRAME_WITHIN):
                 hello_sent = self._clock()
-                # A follower may end the stream first; the read then returns its redirect.
+                # A follower may end the stream before this write. Ignore that error, because the
+                # read below still returns the follower's redirect to the leader.
                 with contextlib.suppress(StreamBroken):
                     await stream.write(worker_pb2.SessionRequest(hello=hello))
                 first = await stream.read()
@@ -164,7 +167,7 @@ class Connection:
         return again.pause
 
     def redirected(self, stream: SessionStream, frame: worker_pb2.SessionResponse) -> Failure:
-        """Converts a Redirect, or an unexpected first frame, to a failure."""
+        """Converts a Redirect frame, or an unexpected first frame, to a `Failure`."""
         if not frame.HasField("redirect"):
             kind = frame.WhichOneof("msg") or "of an unknown kind"
             return stream.failure("INTERNAL", f"the first frame was {kind}, not welcome")
@@ -180,9 +183,11 @@ class Connection:
         )
 
     async def watch_silence(self, stream: SessionStream) -> Failure | None:
-        """Returns when the node has been silent for too long, or a relay is no longer needed.
+        """Waits until the stream should be replaced, and returns the reason.
 
-        If this process was itself suspended, the reader first gets time to read pending frames.
+        That happens when the node has been silent for too long, or when the stream is relayed and
+        the leader can be reached directly. If this process was itself suspended, the session first
+        gets a second to read the frames that arrived meanwhile.
         """
         before = self._clock()
         while True:

@@ -1,31 +1,33 @@
 """Limits how many assignments a worker holds whose handlers have not been called yet.
 
-Slots limit concurrency, but not how fast attempts can start. A worker releases assignments that it
-cannot start within a second, and dispatching them again only adds load. A window therefore bounds
-the backlog. The window halves when an attempt starts late, and grows while it is the limiting
-factor. This module reads no clock.
+Slots limit concurrency, but not how fast attempts can start. A worker returns an assignment to the
+leader if it cannot start it within a second, and dispatching the run again only adds load. The
+number of waiting assignments therefore has a limit, called the window. The window halves when an
+attempt starts late, and grows when attempts start promptly while it holds back free slots. This
+module reads no clock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-WINDOW_FIRST = 1_000  # initial size; it does not limit a worker with fewer slots
+WINDOW_FIRST = 1_000  # the initial window; a worker with fewer slots starts at its slot count
 WINDOW_MIN = 16
-LATE = 0.3  # seconds from assignment to handler call, above which the window shrinks
+LATE = 0.3  # the window halves if an attempt waits more seconds than this for its handler call
 EARLY = 0.1
 CUT_EVERY = 0.5  # seconds between two halvings, so that one backlog does not cause several
-# When the window is the limit, it is offered to shards in this many parts, so that one part can
-# execute while the next is being assigned.
+# When the window limits the worker more than its slots do, shards are offered runs in batches of
+# the window divided by this number. One batch can then execute while the next is being assigned.
 PORTIONS = 2
 
 
 class StartWindow:
-    """The flow-control window of one worker process.
+    """Limits how many assignments may wait in this worker for their handlers to be called.
 
     Attributes:
         window: the most assignments that may be waiting for their handler to be called.
-        is_limiting: the window, and not the slots, limited the last result of `free`.
+        is_limiting: whether the last call of `free` returned less than the free slots because of
+            the window.
     """
 
     def __init__(self, slots: int) -> None:
@@ -35,17 +37,20 @@ class StartWindow:
         self._cut_time = float("-inf")
 
     def free(self, free_slots: int, unbegun: int) -> int:
-        """How many more assignments to accept, given the free slots and the unstarted backlog."""
+        """Returns how many more assignments to accept, when `unbegun` are waiting to start."""
         left = max(0, self.window - unbegun)
         self.is_limiting = left < free_slots
         return min(free_slots, left)
 
     def portion(self) -> int:
-        """Returns the fewest runs to offer a shard at once: 1, unless the window is the limit."""
+        """Returns the fewest slots to offer a shard at once.
+
+        That is 1, or a fraction of the window while the window holds back free slots.
+        """
         return max(1, self.window // PORTIONS) if self.is_limiting else 1
 
     def begun(self, waits: Sequence[float], now: float) -> None:
-        """Adjusts the window. `waits` are the seconds from assignment to handler call."""
+        """Resizes the window from `waits`, the seconds that attempts waited for their handlers."""
         if max(waits) > LATE:
             if now - self._cut_time >= CUT_EVERY:
                 self.window = max(min(WINDOW_MIN, self._slots), self.window // 2)

@@ -12,27 +12,31 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease, LeaseTable
 from tocsin.worker._reports import put_lease
 
-HEARTBEAT_EVERY = 0.8  # longest interval in seconds; each side sends at least once a second
+# The longest time between two heartbeats, in seconds. The protocol requires each side to send a
+# frame at least once a second.
+HEARTBEAT_EVERY = 0.8
 # Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
 # heartbeat, whose acknowledgement also confirms the lease.
 NAME_AFTER = 0.25
-# A lease whose handler has not started, or has ended, is not renewed until this fraction of its
-# duration has passed.
+# Heartbeats leave out a lease whose handler has not started, or has ended, until this fraction of
+# the lease's duration has passed. Most such leases end before they need renewing.
 IDLE_NAMED_AFTER = 1 / 15
 
 
 class Progressing(Protocol):
-    progress: float  # 0 to 1
+    progress: float  # the fraction of the work that is done, from 0 to 1
 
 
 class Heartbeats:
-    """The heartbeats of one stream."""
+    """Schedules and builds the heartbeats of one stream to the leader."""
 
     def __init__(self, table: LeaseTable) -> None:
         self._table = table
         self._new = deque(table.held())  # leases assigned since the previous heartbeat
         self._every = HEARTBEAT_EVERY
-        self._name_after = 0.0  # a leader that sends no Confirmed frames needs a heartbeat at once
+        # Seconds until a heartbeat lists a new lease. It stays 0 if the leader sends no Confirmed
+        # frames, because only an acknowledged heartbeat can then confirm the lease.
+        self._name_after = 0.0
         self._seq = 0
         self._regular_time = -math.inf
         self._any_time = -math.inf
@@ -50,7 +54,7 @@ class Heartbeats:
         self._regular_time = -math.inf
 
     def due(self) -> float:
-        """When the next heartbeat is due: soon if a lease is unconfirmed, else at the interval."""
+        """Returns when the next heartbeat is due. An unconfirmed lease can make it due early."""
         due, new = self._regular_time + self._every, self._new
         while new:
             if _awaits_confirmation(new[0]):
@@ -61,7 +65,11 @@ class Heartbeats:
     def next_frame(
         self, running: Mapping[Key, Progressing], now: float
     ) -> worker_pb2.Heartbeat | None:
-        """Builds a heartbeat: a regular one renews leases, an early one only confirms new ones."""
+        """Builds the next heartbeat, or returns None if none is needed.
+
+        A heartbeat at the regular interval renews the held leases. One that is sent earlier lists
+        only the new leases that await confirmation.
+        """
         self._any_time = now
         named = list(filter(_awaits_confirmation, self._new))
         self._new.clear()

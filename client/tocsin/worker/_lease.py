@@ -1,8 +1,8 @@
 """Tracks when this worker may continue an attempt and when it must stop. Reads no clock.
 
 Callers pass CLOCK_BOOTTIME in seconds, which advances while a process is stopped or the machine
-sleeps. Deadlines are conservative: a lease counts from when the acknowledged heartbeat was *sent*,
-less a margin, so this process stops before the leader reassigns the run.
+sleeps. A lease's duration counts from when the acknowledged heartbeat was *sent*, and a safety
+margin is subtracted. This process therefore stops an attempt before the leader reassigns its run.
 
 A new lease is unconfirmed: the leader may still release it without counting the attempt, so its
 handler must not start. Once confirmed, it has a deadline that each acknowledged heartbeat extends.
@@ -19,17 +19,19 @@ from itertools import compress
 
 CONFIRM_WITHIN = 2.0  # seconds that the leader waits for an assignment to be acknowledged
 START_WITHIN = 1.0  # seconds after confirmation within which an attempt must start
-# A Confirmed frame confirms a lease only if a majority recently confirmed its sender as leader.
-# This is the maximum age of that proof, as a fraction of the lease's duration; see `confirm`.
+# The leader's Confirmed frame lets a lease start only if the worker has recent proof that the
+# sender is still the leader, such as an acknowledged heartbeat. This is the maximum age of that
+# proof, as a fraction of the lease's duration.
 PROOF_AGE_MAX = 1 / 3
 # The worker treats a lease as expired this many seconds early, or a tenth of the lease's duration
 # early if that is less.
 MARGIN_MAX = 1.0
-_HEARTBEATS_KEPT = 256  # unacknowledged heartbeats kept; an ack for an older one is ignored
+# The most unacknowledged heartbeats to remember. An acknowledgement of an older one is ignored.
+_HEARTBEATS_KEPT = 256
 
 
-# Identifies a lease by run and fencing token. Attempt numbers can be reused, but tokens cannot. A
-# plain tuple is several times faster than a named one.
+# Identifies a lease by run and fencing token. The attempt number would not do, because a released
+# lease's number is used again. A plain tuple is several times faster than a `NamedTuple`.
 Key = tuple[str, int]
 
 
@@ -42,14 +44,16 @@ class End(enum.Enum):
 
 @dataclass(slots=True, eq=False)
 class Lease:
-    """One lease of this process.
+    """One lease that this worker process holds.
 
     Attributes:
-        duration: seconds for which an acknowledged heartbeat renews it.
-        received: when the assignment arrived, or once confirmed, when the confirmation arrived.
+        duration: the seconds for which each acknowledged heartbeat renews the lease.
+        received: when the assignment arrived. Once the lease is confirmed, it is the time of the
+            confirmation.
         deadline: when the lease counts as lost. An attempt that has not started is then released.
-        timeout: attempt timeout in seconds; counts from `started`.
-        begun: when a runner took the attempt to call its handler; set on the handler's thread.
+        timeout: the attempt timeout in seconds, counted from `started`.
+        begun: when the handler's thread took the attempt to execute it. That thread sets it.
+            `started` is earlier: the time at which the session queued the attempt.
         finished: the handler has ended, and its report is not acknowledged yet.
         failed: the attempt ended without success.
         dropped: the lease was removed from the table.
@@ -96,10 +100,13 @@ class LeaseTable:
 
     def __init__(self) -> None:
         self._leases: dict[Key, Lease] = {}
-        self._newest: dict[str, Lease] = {}  # by run
+        self._newest: dict[str, Lease] = {}  # the newest lease on each run, by run name
         self.next_check = float("inf")  # no attempt needs to be stopped before this time
-        self._sent: dict[int, tuple[float, Sequence[Key]]] = {}  # by heartbeat number, oldest first
-        self._proven = float("-inf")  # the session's node was still the leader at this time
+        # The send time and the leases of each unacknowledged heartbeat, by its number, oldest
+        # first.
+        self._sent: dict[int, tuple[float, Sequence[Key]]] = {}
+        # The latest time at which the connected node is known to have been the leader.
+        self._proven = float("-inf")
 
     def __contains__(self, key: Key) -> bool:
         return key in self._leases
@@ -131,7 +138,7 @@ class LeaseTable:
         return leases
 
     def older(self, keys: Iterable[Key]) -> list[Key]:
-        """The held leases that `keys` supersede: those on the same runs with lower tokens."""
+        """Returns each held lease for which `keys` has the same run with a higher fencing token."""
         newest = self._newest
         return [
             key
@@ -159,14 +166,14 @@ class LeaseTable:
         return may
 
     def watch(self, leases: Iterable[Lease], now: float) -> None:
-        """Schedules a check for the earliest timeout among attempts that start now."""
+        """Lowers `next_check` to the earliest timeout of these attempts, which start at `now`."""
         self._check_by(now + min(map(_timeout, leases), default=float("inf")))
 
     def _check_by(self, stop_time: float) -> None:
         self.next_check = min(self.next_check, stop_time)
 
     def sent(self, seq: int, keys: Sequence[Key], now: float) -> None:
-        """Records a heartbeat for these leases. Call it just before sending."""
+        """Records a heartbeat for these leases. Call this just before the heartbeat is sent."""
         self._sent[seq] = (now, keys)
         while len(self._sent) > _HEARTBEATS_KEPT:
             del self._sent[next(iter(self._sent))]
@@ -193,13 +200,14 @@ class LeaseTable:
         self._proven = max(self._proven, sent)
 
     def confirm(self, leases: Iterable[Lease], now: float) -> bool:
-        """Confirms leases from a Confirmed frame, which does not prove that its sender still leads.
+        """Marks the leases named in the leader's Confirmed frame as confirmed, so they may start.
 
-        Their deadlines count from the last proof of leadership (see `proven`). That is safe because
-        any new leader was elected after it, and gives each lease its full duration.
+        The frame does not prove that its sender is still the leader. The leases' deadlines
+        therefore count from the last time that was proven (see `proven`). That is safe because any
+        new leader was elected after that time, and gives each lease its full duration.
 
         Returns:
-            False if the proof is too old for some of them, which then need a heartbeat.
+            False if the proof is too old for some leases. A heartbeat must then confirm those.
         """
         duration, deadline, recent, complete = None, 0.0, False, True
         for lease in leases:
@@ -214,7 +222,7 @@ class LeaseTable:
         return complete
 
     def kept(self, key: Key, duration: float, hello_sent: float) -> None:
-        """Renews a lease that a new leader has kept, counting from when Hello was sent."""
+        """Renews a lease that the leader kept after a reconnect, counting from `hello_sent`."""
         lease = self._leases.get(key)
         if lease is not None:
             lease.duration = duration
@@ -226,9 +234,10 @@ class LeaseTable:
         self._proven = float("-inf")
 
     def expired(self, now: float) -> list[tuple[Lease, End]]:
-        """Returns the leases whose attempts must stop, each once, and drops the lost ones.
+        """Returns the leases whose attempts must stop, with the reason. Each is returned once.
 
-        A lease that timed out stays held until its report has reached the leader.
+        A lease past its deadline is removed from the table. A lease whose attempt timed out stays
+        until its report has reached the leader.
         """
         ended: list[tuple[Lease, End]] = []
         if now < self.next_check:
@@ -246,11 +255,11 @@ class LeaseTable:
         return ended
 
     def next_stop(self) -> float | None:
-        """The earliest time at which `expired` will report something."""
+        """Returns the earliest time at which an attempt must stop, or None without leases."""
         return min((lease.stop_time for lease in self._leases.values()), default=None)
 
     def drop(self, *keys: Key) -> None:
-        """Removes leases that have ended: reported and acknowledged, or lost."""
+        """Removes leases that were lost, or whose reports the leader has acknowledged."""
         for key in keys:
             lease = self._leases.pop(key, None)
             if lease is None:

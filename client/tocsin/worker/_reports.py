@@ -9,16 +9,20 @@ from collections.abc import Mapping, Sequence
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease
 
-REPORTS_IN_FLIGHT_MAX = 8  # unanswered frames; more would delay heartbeats too long
-REPORT_EVERY = 0.01  # seconds between two frames, unless the reports fill one
-REPORT_SIBLINGS = 0.002  # seconds that a report waits for those of attempts that still run
-REPORT_BEHIND = 0.1  # replaces REPORT_EVERY while a frame is unanswered, as the node is busy
+# The most frames of reports that may await the leader's answer. More would delay the heartbeats,
+# which use the same stream.
+REPORTS_IN_FLIGHT_MAX = 8
+REPORT_EVERY = 0.01  # minimum seconds between two frames, unless enough reports wait to fill one
+# Seconds that a report waits while other attempts still run, so that theirs can share its frame.
+REPORT_SIBLINGS = 0.002
+# Used instead of REPORT_EVERY while an earlier frame is unanswered, which means the node is busy.
+REPORT_BEHIND = 0.1
 REPORT_BUSY = 0.25  # seconds to collect reports while other runs are waiting to start
 REPORT_BYTES_MAX = 1024 * 1024  # size limit of a frame, far below the gRPC message limit
 BATCH_DEFAULT = 256  # items in one frame, if the leader names no limit
 
 Item = worker_pb2.Completions.Item
-Report = Item | bytes  # bytes: the result of an attempt that succeeded
+Report = Item | bytes  # a successful attempt's report is just its result, as bytes
 Ended = tuple[Lease, Report]
 
 
@@ -26,11 +30,12 @@ class Reports:
     """The reports that one stream has to send, or has sent without an answer.
 
     Args:
-        unacknowledged: the session's reports. A new stream resends those that are still in it.
+        unacknowledged: the session's live map of reports that the leader has not acknowledged. A
+            new stream sends all of them again.
 
     Attributes:
-        uses_groups: whether the leader accepts successes as parallel lists, and the worker's free
-            slots (credit) in the same frame.
+        uses_groups: whether the leader accepts the compact frame format. It holds successes as
+            parallel lists of runs, tokens and results, and can also carry the number of free slots.
         gathering_since: when the oldest unsent report was added.
     """
 
@@ -54,15 +59,20 @@ class Reports:
         self.unsent.extend(ends)
 
     def answered(self, seq: int) -> Sequence[Ended]:
-        """The reports of a frame that the leader has answered."""
+        """Marks frame number `seq` as answered by the leader, and returns the reports it held."""
         return self._unanswered.pop(seq, ())
 
     def due(self, *, slots: int, is_busy: bool, is_running: bool) -> float:
-        """When to send a frame. A lone report goes at once, and so does one for every slot.
+        """Returns when the next frame of reports is due.
+
+        Reports are held briefly so that they share a frame. They are due at once if they fill a
+        frame, if there are as many as the worker has slots, or if the worker is otherwise idle and
+        has not just sent a frame.
 
         Args:
             is_busy: runs are waiting for their handlers to be called.
-            is_running: other attempts are running. Those that started together often end together.
+            is_running: other attempts are running. They may end soon, because attempts that started
+                together often end together.
         """
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
@@ -74,7 +84,7 @@ class Reports:
         return max(paced, self.gathering_since + REPORT_SIBLINGS) if is_running else paced
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
-        """Builds the next frame. None if every unsent report has been acknowledged or dropped."""
+        """Builds the next frame of reports. Returns None if no report still needs sending."""
         frame = worker_pb2.Completions(seq=self._seq + 1)
         unsent, unacknowledged = self.unsent, self._unacknowledged
         sent: list[Ended] = []
@@ -119,7 +129,7 @@ def wire_lease(lease: Lease) -> worker_pb2.Lease:
 
 
 def put_lease(wire: worker_pb2.Lease, lease: Lease) -> None:
-    """As `wire_lease`, but fills an existing message, which is faster than copying one."""
+    """Copies a lease into an existing protobuf message, which is faster than building a new one."""
     wire.run = lease.run
     wire.attempt = lease.attempt
     wire.fencing_token = lease.token

@@ -1,9 +1,10 @@
 """The worker's side of the session with one shard's leader: frames, credit, heartbeats, reports.
 
 The session has its own event loop, so that blocking user code cannot starve heartbeats. Methods run
-on that loop unless noted. It manages leases and slots; `Worker` calls the handlers. Credit is the
-number of further runs that the leader may assign. A report is kept across reconnects until the
-leader acknowledges it. Each stream has its own reader, so frames from older streams are ignored.
+on that loop unless noted. The session manages leases and slots; `Worker` calls the handlers. Credit
+is the number of further runs that the leader may assign. A report is kept across reconnects until
+the leader acknowledges it. Each stream has its own reading task, so frames from older streams are
+ignored.
 """
 
 from __future__ import annotations
@@ -48,16 +49,22 @@ if TYPE_CHECKING:
 log = logging.getLogger("tocsin.worker")
 
 REPORTS_WAITING_MAX = 1_000  # maximum unsent reports; at this many, the worker accepts no runs
-COALESCE = 0.02  # minimum seconds between two credit frames
-COALESCE_LITTLE = 0.1  # replaces COALESCE when the credit has grown by less than a quarter
+# Minimum seconds between two updates of the credit (the number of further runs that the leader may
+# assign), so that several small changes share one frame.
+COALESCE = 0.02
+COALESCE_LITTLE = 0.1  # used instead of COALESCE when the credit has grown by less than a quarter
 # If the event loop was blocked for more than this many seconds, a heartbeat is sent at once.
 STALL = 1.0
 ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgements
-REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
-HELD_MAX = 10_000  # maximum leases in a Hello, including those with unacknowledged reports
+# Seconds that a draining worker, once its attempts have ended, waits for a silent leader to
+# acknowledge the last reports.
+REPORT_WITHIN = 20.0
+# The most leases that Hello, the first frame of a stream, may list. Leases whose reports are
+# unacknowledged count too.
+HELD_MAX = 10_000
 GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
-# Seconds that a confirmed run may wait for a slot that another shard's run has taken. After that,
-# the run is given back to its leader.
+# Two shards can both assign a run for the same free slot. A confirmed run that finds its slot taken
+# waits this many seconds for another, and is then returned to its leader.
 CROSSED_WITHIN = 0.25
 FEATURES = ("params", "fan-out")  # optional assignment features that this worker supports
 
@@ -65,7 +72,7 @@ FEATURES = ("params", "fan-out")  # optional assignment features that this worke
 class Attempt(Protocol):
     """The session's view of a running attempt."""
 
-    progress: float  # 0 to 1
+    progress: float  # the fraction of the work that is done, from 0 to 1
 
     def stop(self, cause: ControlFlow) -> object:
         """Asks the attempt to stop. May be called repeatedly."""
@@ -73,7 +80,7 @@ class Attempt(Protocol):
 
 @dataclass(frozen=True)
 class Identity:
-    """The description of a worker process that is sent in Hello."""
+    """Describes a worker process to the leader. It is sent in Hello, a stream's first frame."""
 
     worker_id: str
     instance_id: str
@@ -89,10 +96,11 @@ class Session:
     """The leases that a worker process holds from one shard, and the stream to that shard's leader.
 
     Args:
-        worker: all sessions of this process.
-        start: starts attempts, on the session's loop. The end of each must be passed to `ended`.
-        clock: seconds on a clock that advances while the process is stopped.
-        lifetime: limits after which the session drains by itself.
+        worker: the object that holds this process's sessions, one for each shard.
+        start: starts attempts, and is called on the session's loop. When an attempt ends, its
+            report must be passed to `ended`.
+        clock: returns the time in seconds. It must keep advancing while the process is suspended.
+        lifetime: the limits on attempts and memory at which the worker drains itself.
     """
 
     def __init__(
@@ -120,31 +128,35 @@ class Session:
         self._clock = clock
         self._running: dict[Key, Attempt] = {}
         self._unconfirmed: list[Assigned] = []
-        self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
-        # Leases of the attempts that were passed to a runner, which may not have called their
-        # handlers yet.
+        self._waiting: deque[Assigned] = deque()  # confirmed runs that wait for a free slot
+        # Leases of the attempts that were queued for a handler thread or the async runner, oldest
+        # first. Their handlers may not have been called yet.
         self._unbegun: deque[Lease] = deque()
         self._unacknowledged: dict[Key, Ended] = {}
         self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # attempts still running whose lease the leader has ended
-        self._forgotten_token = 0  # the highest token that was lost while its attempt was running
+        # The highest fencing token of a lease that was lost while its attempt was running. Hello
+        # sends it, so that the leader does not treat that attempt as one that never started.
+        self._forgotten_token = 0
         self._incarnation = ""  # the cluster incarnation that granted the current leases
-        self._void: set[Key] = set()  # attempts from an earlier incarnation; never reported
+        # Running attempts that were granted before the cluster was restored or recreated. Their
+        # outcomes are never reported.
+        self._void: set[Key] = set()
         self._drain_reason: str | None = None
         self._drain_time: float | None = None  # when attempts that are still running get stopped
         self._abort_time: float | None = None
-        # When a draining session first had no attempts left, and was waiting only for
-        # acknowledgements.
+        # The time at which a draining session had no attempts left. From then on, it only waits for
+        # the leader to acknowledge its reports.
         self._drained_since: float | None = None
         self._wake = asyncio.Event()
         self._awake = clock()  # when the loop last ran, to detect stalls
         self._awake_monotonic = time.monotonic()
         self._begin_stream()
 
-    # From any thread
+    # Methods that any thread may call
 
     def running(self) -> list[str]:
-        """Names of the runs whose handlers are being executed, or are about to be."""
+        """Returns the names of the runs whose handlers are executing, or are about to start."""
         return [run for run, _ in list(self._running)]
 
     def pending(self) -> bool:
@@ -155,7 +167,8 @@ class Session:
     def drain(self, reason: str, until: float | None = None) -> None:
         """Stops taking runs. `run` returns once all attempts have ended and been acknowledged.
 
-        Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
+        Attempts that still run at the time `until` are stopped. Without a leader, the last reports
+        are dropped after `REPORT_WITHIN` seconds.
         """
         if until is not None:
             self._drain_time = until if self._drain_time is None else min(until, self._drain_time)
@@ -168,7 +181,7 @@ class Session:
         self.drain("aborted")
         self._worker.soon(self._stop_all)
 
-    # On the session's loop
+    # Methods that run on the session's event loop
 
     async def run(self) -> None:
         """Connects to the leader and serves, reconnecting as needed, until drained.
@@ -187,7 +200,7 @@ class Session:
             self._unconfirmed.clear()
             deadlines.cancel()
             await asyncio.gather(deadlines, return_exceptions=True)
-            for attempt in self._running.values():  # their leases will not be renewed
+            for attempt in self._running.values():  # nothing will renew these attempts' leases
                 attempt.stop(LeaseLost("the session has ended"))
             for key in list(self._checkpoints.pending):
                 self._checkpoints.finish(key, LeaseLost("the session has ended"))
@@ -239,7 +252,11 @@ class Session:
         return len(self._running)
 
     def begin_sharing(self, pool: Pool) -> None:
-        """Called on the home shard's session once the cluster is known to have shards."""
+        """Switches the home shard's session to sharing the worker's slots with other shards.
+
+        It is called once the cluster is known to have shards. `pool` holds the addresses of the
+        home shard's own nodes.
+        """
         self._connection.pin(pool)
         if self.is_connected:
             self._join()
@@ -273,7 +290,7 @@ class Session:
             self._start_waiting()
 
     def supersede(self, keys: Collection[Key]) -> None:
-        """Ends the held leases on the same runs as `keys` that have lower tokens."""
+        """Ends each held lease for which `keys` has the same run with a higher fencing token."""
         if self.table.has_any(map(itemgetter(0), keys)):
             for older in self.table.older(keys):
                 self._lose(older)
@@ -302,7 +319,10 @@ class Session:
             await self._woken(min(left, TICK))
 
     async def _run_stream(self) -> Failure | None:
-        """Runs one stream from Hello to its end. Returns its failure, or None once drained."""
+        """Opens a stream to the leader and serves it until it ends.
+
+        Returns the failure that ended the stream, or None if the worker has drained.
+        """
         self._begin_stream()
         hello = self._hello()
         handshake = await self._connection.dial(hello)
@@ -332,7 +352,8 @@ class Session:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        # Check the reader first, so that the node's own error is reported and not a failed write.
+        # The reading task is first in `tasks`. If both reading and writing failed, this returns the
+        # error that the node sent, which says more than the failed write.
         for task in tasks:
             if task in done:
                 error = task.exception()
@@ -350,9 +371,12 @@ class Session:
         self._heartbeats = Heartbeats(self.table)
         self._reports = Reports(self._unacknowledged)
         self._assign_seq = 0
-        self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
+        # The last credit sent: the number of slots offered, and the number of the last assignment
+        # frame received by then.
+        self._credit: tuple[int, int] | None = None
         self._credit_sent = float("-inf")
-        self._writer_wake_time = float("-inf")  # when the sleeping writer will wake up by itself
+        # When the `_write` task, if it is sleeping, will wake up without a call to `wake_up`.
+        self._writer_wake_time = float("-inf")
         self._drain_sent = False
         self._has_backlog = False
 
@@ -377,15 +401,15 @@ class Session:
         )
 
     def _to_be_kept(self) -> list[worker_pb2.Lease]:
-        """The leases to list in Hello, so that the next leader keeps them.
+        """Returns the leases to list in the Hello frame, which asks the leader to keep them.
 
-        This includes leases that expired here while there was no leader, until their reports are
-        acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
-        count it as an attempt.
+        The list includes leases that expired on this worker while there was no leader, until their
+        reports are acknowledged. If those were left out, the leader would assume that their
+        assignments never arrived, and would not count them as attempts.
         """
-        # `given_up` holds the leases that expired here. It leaves out leases still in the table,
-        # which the return statement adds, and leases that the leader ended or that date from an
-        # earlier incarnation.
+        # `given_up` holds the leases that expired on this worker. It excludes those in `known`:
+        # leases that are still in the table (the return statement adds them), leases that the
+        # leader ended, and leases from an earlier incarnation.
         known = self.table.keys() | self._lost | self._void
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)
@@ -416,8 +440,8 @@ class Session:
     def _discard_incarnation(self) -> None:
         """Discards all leases and reports, because the cluster was restored or recreated.
 
-        The new incarnation may have granted the same tokens to other workers, so old ones must
-        never be reported.
+        The new incarnation may have granted the same fencing tokens to other workers, so this
+        worker must never send a report with an old token.
         """
         log.warning(
             "the cluster was restored or recreated: stopping %d attempts, dropping %d reports",
@@ -482,7 +506,8 @@ class Session:
         for item in frame.items:
             self._hold(Assignment(item), [item.lease.run], [item.payload], now)
         for group in frame.groups:
-            # Slice the repeated fields, because iterating over one costs a call per item.
+            # Copy each protobuf list with one slice. Iterating over it directly is slower, as that
+            # calls into protobuf for every item.
             runs = group.runs[: len(group.job_uids)]
             payloads = group.payloads[:] or [b""] * len(runs)
             self._hold(Assignment(group.common, group), runs, payloads, now)
@@ -507,10 +532,10 @@ class Session:
     def _hold(
         self, assignment: Assignment, runs: Sequence[str], payloads: Sequence[bytes], now: float
     ) -> None:
-        """Records newly assigned runs.
+        """Records newly assigned runs as leases that await the leader's confirmation.
 
-        It skips a lease that the session already has. If the message's per-run lists differ in
-        length, it skips the runs beyond the shortest.
+        A lease that the session already has is skipped. If the lists of runs, payloads, timeouts
+        and handlers differ in length, the runs beyond the shortest list are skipped too.
         """
         token, timeouts = assignment.token, assignment.timeouts
         count = min(len(runs), len(payloads), len(timeouts), len(assignment.handlers))
@@ -518,7 +543,7 @@ class Session:
         for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
             for key in known & indexes.keys():
                 del indexes[key]
-        for older in self.table.older(indexes):  # superseded by the new token
+        for older in self.table.older(indexes):  # earlier leases on the same runs
             self._lose(older)
         leases = self.table.assign(
             indexes, assignment.attempt, duration=assignment.duration, timeout=timeouts[0], now=now
@@ -594,7 +619,7 @@ class Session:
     # Writing
 
     async def _write(self, stream: SessionStream) -> Failure | None:
-        """Sends due frames, most urgent first. Returns None once the worker is drained."""
+        """Sends frames as they become due, most urgent first. Returns None once drained."""
         while True:
             # The process may have been suspended, so handle expired leases before sending any
             # report.
@@ -604,7 +629,7 @@ class Session:
                 await stream.write(frame)
                 continue
             if self._is_done():
-                self._worker.wake_up()  # the other sessions are done too
+                self._worker.wake_up()  # so that the other shards' sessions close their streams too
                 await stream.finish()
                 return None
             self._wake.clear()
@@ -628,7 +653,8 @@ class Session:
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
             if self._reports.uses_groups and self._credit != self._current_credit():
-                # Attach the credit, because a separate frame costs as much as several runs.
+                # Send the changed credit (the number of runs that the leader may assign) with the
+                # reports. A separate frame would take as much CPU time as several runs.
                 reports.credit.CopyFrom(self._new_credit(now))
             return worker_pb2.SessionRequest(completions=reports)
         if self._checkpoints.pending and self._checkpoints.has_unsent():
@@ -682,24 +708,27 @@ class Session:
             return float("inf")
         if self._credit is not None:
             if credit[1] != self._credit[1]:
-                # New assignments cannot start until this credit acknowledges them.
+                # Assignments have arrived since the last credit frame. Send the next one at once:
+                # it acknowledges them, and they cannot start before that.
                 return float("-inf")
             if credit[0] < self._credit[0] and self._worker.sharing is not None:
-                return float("-inf")  # another shard has been given these slots
+                return float("-inf")  # withdraw at once the slots that went to another shard
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
                 return self._credit_sent + COALESCE_LITTLE
         if self._reports.unsent and self._reports.uses_groups:
-            # The reports' frame carries the credit, so that the leader commits both together.
+            # Wait for the next frame of reports, which also carries the credit. The leader can then
+            # commit the reports together with the grants that refill their slots.
             return max(self._credit_sent + COALESCE, self._reports.gathering_since + REPORT_EVERY)
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:
-        """Returns the credit to offer, and the number of the last assignment frame received."""
+        """Returns how many more runs the leader may assign, and the last `Assignments.seq` seen."""
         if self._drain_reason is not None:
             return 0, self._assign_seq
         taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
-        # A Hello lists at most HELD_MAX leases, including those with unacknowledged reports. Such
-        # leases take no slot, so they need this separate limit.
+        # After a reconnect, the Hello frame must list every lease, and it can hold HELD_MAX. Leases
+        # with unacknowledged reports take no slot, so the slots alone do not keep the number below
+        # that limit.
         hello_room = HELD_MAX - taken - len(self._unacknowledged)
         # Take fewer runs while reports pile up, since their leases also need heartbeats.
         report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
@@ -710,11 +739,11 @@ class Session:
         return self._worker.start_window.free(free, unbegun), self._assign_seq
 
     def count_unbegun(self) -> int:
-        """Counts the attempts that were passed to a runner but whose handlers are not called yet.
+        """Counts the attempts that are queued for execution but whose handlers are not called yet.
 
-        The count is an upper bound: it includes every attempt from the oldest uncalled one on. The
-        attempts before that one are removed from `_unbegun`, and the times that they waited are
-        passed to the flow-control window.
+        The count is an upper bound: it includes the oldest such attempt and all later ones. Earlier
+        attempts are removed from `_unbegun`. The times that they waited go to `StartWindow`, which
+        uses them to limit how many runs the worker accepts.
         """
         unbegun = self._unbegun
         waits: list[float] = []
@@ -803,7 +832,9 @@ class Session:
         for lease, attempt in zip(leases, self._start(started), strict=True):
             running[lease.key] = attempt
         self._unbegun.extend(leases)
-        self.table.watch(leases, now)  # their handlers may have timeouts of their own
+        # Schedule the timeout check again, because starting an attempt lowers `lease.timeout` if
+        # its handler has a shorter timeout than the job.
+        self.table.watch(leases, now)
         if self._lifetime is not None:
             self._recycle(self._lifetime.started(len(started)))
 
@@ -820,7 +851,10 @@ class Session:
         self.wake_up()
 
     def _release_crossed(self, now: float) -> None:
-        """Releases confirmed runs that found no slot, because it had gone to another shard."""
+        """Returns to the leader the confirmed runs that have waited too long for a slot.
+
+        That happens when another shard assigned a run for the same free slot.
+        """
         waiting = self._waiting
         while waiting and now - waiting[0][0].received > CROSSED_WITHIN:
             lease = waiting.popleft()[0]
@@ -905,9 +939,10 @@ class Session:
         return not self._unacknowledged or alone >= REPORT_WITHIN
 
     def _wake_if_due(self) -> None:
-        """Wakes the writer, unless it will wake up in time by itself.
+        """Wakes the `_write` task if a frame is due before the task would wake up by itself.
 
-        Each wake-up costs a loop iteration, and many runs start and end between two frames.
+        Waking it after every change would waste loop iterations, because many runs can start and
+        end between two frames. While the worker drains, the task is always woken.
         """
         if self._drain_reason is not None or self._next_due() < self._writer_wake_time:
             self.wake_up()

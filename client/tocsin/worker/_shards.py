@@ -36,11 +36,16 @@ SESSIONS_MAX = 64  # twice the shards that a cluster can have
 
 
 class ShardSessions:
-    """Opens and closes the sessions. Except for `new_pool`, the arguments are those of `Session`.
+    """Opens and closes a worker's session with each shard.
+
+    `new_pool` creates a pool of connections to the cluster. The other arguments are passed to each
+    `Session`.
 
     Attributes:
-        sharing: None until the cluster is known to have shards.
-        start_window: shared, because the runs of all shards wait for the same handlers.
+        sharing: divides the free slots among the shards. None until the cluster is known to have
+            shards.
+        start_window: limits the runs that wait for their handlers to be called. All sessions share
+            it, because they share the handlers.
     """
 
     def __init__(
@@ -62,9 +67,10 @@ class ShardSessions:
         self._start = start
         self._clock = clock
         self._lifetime = lifetime
-        # By shard. A closed session stays here until its handlers have ended.
+        # The sessions by shard ID. A closed session stays here until its handlers have ended.
         self._sessions = {HOME: self.home}
-        # One per open session, except the home shard's.
+        # The task that runs each open session, by shard ID. The home shard's session has none,
+        # because `run` awaits it directly.
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._active: set[int] = set()
         self._removed: set[int] = set()
@@ -75,19 +81,19 @@ class ShardSessions:
         self._timer_time = 0.0
         self._is_over = False
 
-    # From any thread
+    # Methods that any thread may call
 
     @property
     def welcomes(self) -> int:
-        """How often a leader has accepted this worker."""
+        """The number of handshakes that leaders have accepted, summed over the sessions."""
         return sum(session.welcomes for session in self._all())
 
     def running(self) -> list[str]:
-        """Names of the runs whose handlers are being executed, or are about to be."""
+        """Returns the names of the runs whose handlers are executing, or are about to start."""
         return [run for session in self._all() for run in session.running()]
 
     def pending(self) -> bool:
-        """Whether something is in progress that needs no handler, such as a report."""
+        """Whether any session has an unstarted run, or an unacknowledged report or checkpoint."""
         return any(session.pending() for session in self._all())
 
     def drain(self, reason: str, until: float | None = None) -> None:
@@ -103,7 +109,7 @@ class ShardSessions:
             session.abort()
 
     def soon(self, callback: Callable[..., object], *arguments: object) -> None:
-        """Calls a function on the sessions' loop, unless that has ended."""
+        """Schedules a call on the sessions' event loop. Does nothing if the loop is not running."""
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(callback, *arguments)
@@ -121,7 +127,7 @@ class ShardSessions:
     def _all(self) -> list[Session]:
         return list(self._sessions.values())
 
-    # On the sessions' loop
+    # Methods that run on the sessions' event loop
 
     async def run(self) -> None:
         """Serves until the worker is drained.
@@ -165,7 +171,8 @@ class ShardSessions:
     def is_drained(self) -> bool:
         """Whether all sessions are drained.
 
-        No session closes before then, so that any shard can still send an earlier drain deadline.
+        A drained session stays open until all are drained, so that its shard can still send a drain
+        request with an earlier deadline.
         """
         drained = [session.is_drained() for session in self._sessions.values()]
         return all(drained)
@@ -175,7 +182,10 @@ class ShardSessions:
             session.wake_up()
 
     def supersede(self, source: Session, keys: Collection[Key]) -> None:
-        """Ends older leases on these runs, which another shard granted before a move."""
+        """Ends the older leases that sessions other than `source` hold on the runs in `keys`.
+
+        Such a lease was granted by another shard, before the run's namespace moved.
+        """
         for session in self._sessions.values():
             if session is not source:
                 session.supersede(keys)
@@ -208,7 +218,10 @@ class ShardSessions:
     # The list of shards
 
     def listed(self, source: int, shards: worker_pb2.Shards) -> None:
-        """Applies the shard list that `source` sent. Only shard 0's list is always current."""
+        """Applies the list of shards that the shard `source` sent.
+
+        Only the home shard's list is always current. Another shard's copy may be out of date.
+        """
         if source == HOME:
             self._known_at_home = set(shards.active)
             self._removed.clear()
@@ -276,7 +289,10 @@ class ShardSessions:
             await self._pool.for_shard(shard).close()
 
     async def _locate(self, shard: int, asked: asyncio.Future[None]) -> None:
-        """Retries until the pool knows a shard's addresses. `asked` is done after the first try."""
+        """Looks up the shards until the pool has the addresses of `shard`.
+
+        The future `asked` is completed after the first lookup, whether or not that succeeded.
+        """
         while True:
             found = await _active_shards(self._pool)
             if not asked.done():
@@ -286,13 +302,17 @@ class ShardSessions:
             await asyncio.sleep(ASK_AFTER)
 
     async def _ask_for_shards(self) -> None:
-        """Lets a worker start while the home shard is down, if it can reach another shard."""
+        """Polls for the list of shards until a leader accepts this worker or the list is known.
+
+        This lets a worker start while the home shard is down, if it can reach another shard.
+        """
         while True:
             await asyncio.sleep(ASK_AFTER)
             if self.welcomes or self.sharing is not None:
                 return
-            # Use a new pool. A reply on the home session's connection would make that connection
-            # look healthy, and the failing session would never replace it.
+            # Ask on new connections. If the home session's connection carried this request, the
+            # reply would make that connection look healthy, and it would never be replaced even
+            # though the session keeps failing on it.
             pool = self._new_pool()
             pool.endpoints.logs_leader = False
             try:

@@ -12,14 +12,15 @@ import itertools
 import math
 from dataclasses import dataclass
 
-# All in seconds.
-TURN = 0.1  # how long newly freed slots go to the same shard
-# How long shards without a backlog keep their credit after another shard reports one. They may have
-# just sent assignments that use it.
+# The following durations are in seconds.
+TURN = 0.1  # the length of a shard's turn, during which it gets every slot that becomes free
+# When one shard reports a backlog (ready runs for this worker), the shards without one keep the
+# slots offered to them for this long. They may have just sent assignments for those slots.
 GRACE = 0.05
-PATIENCE = 0.5  # how long a shard with a backlog may leave its credit unused
+PATIENCE = 0.5  # how long a shard with ready runs may leave the slots offered to it unused
 PATIENCE_MAX = 4.0  # the limit to which PATIENCE grows for a shard whose assignments arrive late
-UNEVEN_MAX = 0.25  # how long idle credit may stay unevenly spread
+# How long the free slots may stay unevenly divided among the shards while none has ready runs.
+UNEVEN_MAX = 0.25
 
 
 @dataclass(slots=True, eq=False)
@@ -27,27 +28,29 @@ class Share:
     """One shard's part of the free slots.
 
     Attributes:
-        credit: how many more runs it may assign.
-        backlog_since: when it reported ready runs for this worker. None if it has none.
-        late: it left its credit unused and has assigned nothing since. It gets one slot at a time.
-        silent: no frame has come from it since it was marked `late`. It gets no credit.
+        credit: how many more runs the shard may assign to this worker.
+        backlog_since: when the shard reported ready runs for this worker. None if it has none.
+        late: the shard was too slow to use its credit or to confirm an assignment, and has assigned
+            nothing since. It is offered one slot at a time.
+        silent: the shard has sent no frame since it was marked `late`. It gets no credit.
     """
 
     credit: int = 0
     backlog_since: float | None = None
     turn: int = 0  # the shard with the lowest value is served next
-    offered: float = 0.0  # when it was offered its current credit
-    used: bool = False  # it has assigned a run since `offered`
+    offered: float = 0.0  # when the shard was offered its current credit
+    used: bool = False  # whether the shard has assigned a run since `offered`
     patience: float = PATIENCE
     late: bool = False
     silent: bool = False
 
 
 class Sharing:
-    """The shares of the shards to which a worker is connected. Call `balance` after any change.
+    """Divides a worker's free slots among its connected shards. Call `balance` after any change.
 
     Args:
-        seed: chooses which shards get the remainder of an uneven division, so that workers differ.
+        seed: chooses which shards get the extra slots when the slots do not divide evenly, so that
+            not all workers favour the same shards.
 
     Attributes:
         next_time: when to call `balance` again, even if nothing changes.
@@ -58,7 +61,7 @@ class Sharing:
         self.next_time = math.inf
         self._seed = seed
         self._turns = itertools.count(1)
-        self._current: Share | None = None  # whose turn it is
+        self._current: Share | None = None  # the shard that currently gets the freed slots
         self._turn_end = 0.0
         self._uneven_since: float | None = None
 
@@ -92,7 +95,7 @@ class Sharing:
         share.used, share.late = True, False
 
     def overdue(self, share: Share) -> None:
-        """Withdraws the credit of a shard that may be frozen."""
+        """Withdraws the slots offered to a shard that is slow to respond and may be frozen."""
         share.credit, share.turn = 0, next(self._turns)
         share.late = share.silent = True
 
@@ -100,7 +103,9 @@ class Sharing:
         """Redistributes credit among the shards, so that the total is at most `free`.
 
         Args:
-            portion: while any shard has a backlog, spare credit is held until there is this much.
+            free: how many more runs the worker can accept.
+            portion: while any shard has ready runs, slots are offered only once at least this many
+                are unallocated.
         """
         self.next_time = math.inf
         busy: list[Share] = []
