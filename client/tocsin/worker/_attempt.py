@@ -1,6 +1,7 @@
 """One call of a handler: its arguments, how it is stopped, and the report of its outcome.
 
-An attempt uses only its own lease. The cluster decides whether its report is still valid.
+An attempt never looks at other attempts or their leases. The cluster decides whether its report is
+still valid.
 """
 
 from __future__ import annotations
@@ -44,9 +45,11 @@ RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
 # If a lease is about to expire, the attempt's process gets SIGTERM ahead of the expiry, by at most
 # this fraction of the lease's duration.
 STOP_LEAD_SHARE = 1 / 6
-TIMEOUT_MAX = 31 * 86_400.0  # seconds; keeps `Context.deadline` a valid datetime
-ERROR_KIND_MAX = 128  # characters
-ERROR_MESSAGE_MAX = 4096  # characters; the middle of a longer message is cut out
+# The most seconds that `Context.deadline` may lie ahead. Without this cap, an attempt with no
+# timeout would overflow `datetime`.
+TIMEOUT_MAX = 31 * 86_400.0
+ERROR_KIND_MAX = 128  # a longer error kind is cut to this many characters
+ERROR_MESSAGE_MAX = 4096  # a message with more characters than this has its middle cut out
 
 # Kinds of error that the library itself reports.
 HANDLER_MISSING = "handler-missing"
@@ -73,7 +76,8 @@ class Environment:
     """The worker's clocks and error callback, which the test kit replaces.
 
     Attributes:
-        clock, now: replacements for `boottime` and the wall clock.
+        clock: returns the current time in seconds, for leases and timeouts.
+        now: returns the wall-clock time.
         on_error: called with the run, attempt number and exception when a handler raises.
     """
 
@@ -155,7 +159,7 @@ class Handler:
             self.check_importable()
 
     def check_importable(self) -> None:
-        """Raises ValueError if the handler's process could not find its function."""
+        """Raises ValueError if the handler runs in a child process that cannot import it."""
         if self.in_process and not _process.is_importable(self.function):
             raise ValueError(
                 f"handler {self.name!r} cannot be imported by another process: executor='process' "
@@ -170,8 +174,8 @@ class WorkerServices:
 
     Attributes:
         save: passes a checkpoint to the session. The future is done when the leader has stored it.
-        ends: carries the reports of ended attempts to the session's loop.
-        loop: runs the async handlers.
+        ends: the queue that carries the reports of ended attempts to the session's event loop.
+        loop: the event loop that runs the async handlers.
         ended: reports of async attempts that have not been added to `ends` yet.
     """
 
@@ -188,16 +192,18 @@ class WorkerServices:
     traced: bool = field(default_factory=spans.enabled)
 
     def flush(self) -> None:
-        """Sends the buffered reports to the session. Call it on the loop of the async handlers."""
+        """Sends the reports in `ended` to the session. Must run on the async handlers' loop."""
         if self.ended:
             self.ends.put(self.ended.copy())
             self.ended.clear()
 
 
 class Attempt(Control):
-    """One call of a handler. It is also the `Control` of the handler's context.
+    """One call of a handler, from its start to its report.
 
-    It implements `BlockingCall` for the thread runner and `Call` for the async runner.
+    It is the `Control` through which the handler's `Context` reaches the worker. It also implements
+    `BlockingCall`, for `ThreadRunner` to run a plain handler, and `Call`, for `Runner` to run an
+    async one.
     """
 
     __slots__ = (
@@ -208,7 +214,8 @@ class Attempt(Control):
     def __init__(
         self, assigned: Assigned, handler: Handler | None, services: WorkerServices
     ) -> None:
-        # Inlines `Control.__init__`, because calling it would double the cost of this constructor.
+        # Set the fields of `Control` directly, because calling `Control.__init__` would double the
+        # cost of this constructor.
         self.progress = 0.0
         self._cause = None
         self._callbacks = ()
@@ -276,7 +283,8 @@ class Attempt(Control):
     def field(self, name: str) -> object:
         if name in FIELDS:
             return self._assignment.field(name, self._index)
-        # Decoded for each run, because the runs of a group share the cached values of FIELDS.
+        # `params` is not in FIELDS, whose cached values are shared by all runs of an assignment.
+        # Each run gets its own dict, which its handler may change.
         if name == "params":
             return json.loads(text) if (text := self._assignment.item.params) else {}
         if name == "idempotency_key":
@@ -293,10 +301,10 @@ class Attempt(Control):
         return super().field(name)
 
     def context(self) -> Context:
-        """Builds a new context. It is not cached, as that would create a reference cycle."""
+        """Builds a new `Context` for this attempt. Caching it would create a reference cycle."""
         return lazy_context(self, self.name, self._assignment.known)
 
-    # Plain handlers: the `BlockingCall` interface
+    # Non-async handlers: the `BlockingCall` interface
 
     def run_sync(self) -> bool:
         """Calls the handler on this thread, and returns whether the thread must then exit.
@@ -385,7 +393,7 @@ class Attempt(Control):
             self._end_soon(self._unstarted())
             return None
         is_over = now >= lease.deadline or now >= self._timeout_time or self._cause is not None
-        if is_over and self.stopped() is not None:  # stopped while it was queued
+        if is_over and self.stopped() is not None:  # the attempt was stopped before it began
             self._end_soon(self.from_error(asyncio.CancelledError()))
             return None
         context = lazy_context(self, self.name, self._assignment.known)
@@ -420,7 +428,10 @@ class Attempt(Control):
             return await (self._services.hooks or Hooks()).around_async(context, call)
 
     def waits(self, task: asyncio.Task[None]) -> None:
-        """Makes a stop request cancel the task. Needed only once the handler has suspended."""
+        """Arranges for `task` to be cancelled when the attempt is asked to stop.
+
+        This is called when the handler first suspends, because it cannot be cancelled earlier.
+        """
         loop = task.get_loop()
 
         def cancel(cause: ControlFlow) -> None:
@@ -449,10 +460,10 @@ class Attempt(Control):
         self._end_soon(report)
 
     def _end_soon(self, report: Report) -> None:
-        """Buffers the report. The runner sends it with others that end at about the same time."""
+        """Buffers the report, to be sent with those of other attempts that end around now."""
         self._services.ended.append((self._lease, report))
 
-    # Shared by both kinds of handler
+    # Methods for both async and non-async handlers
 
     def end(self, report: Report) -> None:
         self._services.ends.put([(self._lease, report)])
@@ -493,9 +504,9 @@ class Attempt(Control):
     def from_error(self, error: BaseException) -> Item:
         """Builds the report for an attempt that raised an exception.
 
-        If the attempt had been asked to stop, the report gives that cause and not the exception.
-        This method never raises: without a report, the worker would keep renewing the run's lease
-        until the attempt timeout.
+        If the attempt had been asked to stop, the report gives the reason for the stop instead of
+        the exception. This method never raises: without a report, the worker would keep renewing
+        the run's lease until the attempt timeout.
         """
         try:
             if self._maskers is not None:
@@ -520,7 +531,8 @@ class Attempt(Control):
             return
         # Build the record by hand, to set both `exc_info` and `exc_text`. Error trackers such as
         # Sentry read the exception from `exc_info`. Log formatters print `exc_text` when it is set,
-        # so they print our traceback, which `loggable` has made unable to forge a log line.
+        # so they print the traceback as escaped by `loggable`, in which no text can pass for a
+        # separate log line.
         info = (
             None if isinstance(error, AttemptFailed) else (type(error), error, error.__traceback__)
         )
@@ -625,14 +637,16 @@ def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
     try:
         _fits(function, names)
     except TypeError:
-        # Either the arguments do not match, or the function is unhashable. Check without the cache.
+        # Either the arguments do not match, or the function is unhashable and so cannot be a key in
+        # the cache of `_fits`. Repeat the check without the cache, which raises only for a
+        # mismatch.
         signature_of(function).bind(None, **dict.fromkeys(names))
 
 
 def _takes_only_context(function: _Function) -> bool:
     try:
         _check_fit(function, ())
-    except (TypeError, ValueError):  # it needs arguments, or has no signature
+    except (TypeError, ValueError):  # the function needs more arguments, or has no signature
         return False
     return True
 

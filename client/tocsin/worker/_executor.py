@@ -1,7 +1,8 @@
 """Passes work between a worker's two event loops, and runs async handlers in batches.
 
-Waking another loop costs system calls and GIL switches, so each wake-up delivers everything that
-has accumulated. A handler that never suspends does not get a task of its own.
+One loop runs the sessions with the cluster, and the other runs the async handlers. Waking another
+loop costs system calls and GIL switches, so each wake-up delivers everything that has accumulated.
+A handler that never suspends does not get a task of its own.
 """
 
 from __future__ import annotations
@@ -39,13 +40,14 @@ class LoopQueue(Generic[_T]):
         self._wake = wake
         self._take = take
         self._items: deque[_T] = deque()
-        # Queues an item for the next `send`. Bound directly to the deque for speed.
+        # `add` queues an item without waking the receiving loop; the next `send` delivers it. It is
+        # the deque's own `append`, which is faster than a wrapper method.
         self.add: Callable[[_T], None] = self._items.append
         # Whether a delivery is scheduled. It needs no lock, as scheduling one twice is harmless.
         self._awake = False
 
     def put(self, item: _T) -> None:
-        """Queues an item and delivers everything that is queued."""
+        """Queues an item, and schedules the delivery of everything that is queued."""
         self._items.append(item)
         self.send()
 
@@ -67,10 +69,13 @@ class LoopQueue(Generic[_T]):
 class Call(Protocol):
     """An async call for `Runner` to run."""
 
-    name: str  # given to the task that runs it
+    name: str  # becomes the name of the asyncio task that runs the call
 
     def begin(self) -> Coroutine[Any, Any, Any] | None:
-        """Returns the coroutine, or None to skip the call. Runs in the call's own context."""
+        """Returns the coroutine to run, or None to skip the call.
+
+        It is called with the call's own context variables.
+        """
 
     def waits(self, task: asyncio.Task[None]) -> None:
         """Called when the coroutine first suspends. From then on, `task` runs only this call."""
@@ -99,7 +104,8 @@ class Runner:
         self._flush = flush
         self._calls: deque[Call] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._turn: object | None = None  # a token held by the one task that may take the next call
+        # Identifies the only task that may take calls from `_calls`. None if there is no such task.
+        self._turn: object | None = None
 
     def add(self, calls: Iterable[Call]) -> None:
         self._calls.extend(calls)
@@ -113,7 +119,8 @@ class Runner:
         self._tasks.add(task)
 
         def over(task: asyncio.Task[None]) -> None:
-            # A done callback runs even if the task was cancelled before it started.
+            # Clean up here and not in `_take`, because a done callback runs even if the task was
+            # cancelled before it started.
             self._tasks.discard(task)
             self._flush()
             self._end_turn(turn)
@@ -134,7 +141,8 @@ class Runner:
             task.set_name(call.name)
             run = self._new_context().run
             try:
-                # Step the coroutine directly, because most calls end without suspending.
+                # Start the coroutine in this task instead of creating one for it, because most
+                # calls end without suspending.
                 coroutine, value = run(_first_step, call)
             except BaseException as error:
                 _done(call, None, error)
@@ -149,7 +157,8 @@ class Runner:
                     await _end_of(call, _steps(run, coroutine, value))
                     return
             if task.cancelling():
-                # The call cancelled the current task. Leave, so that no other call is cancelled.
+                # The call cancelled the current task. End this task, so that the cancellation does
+                # not reach the next call. A new task takes the remaining calls.
                 break
             if time.monotonic() >= until:
                 self._flush()
@@ -162,8 +171,8 @@ def _first_step(call: Call) -> tuple[Coroutine[Any, Any, Any] | None, Any]:
     """Starts a call and runs it until it first suspends.
 
     Returns:
-        The coroutine and what it awaits, or None and the call's return value. That value is
-            `_UNBEGUN` if the call was skipped.
+        The coroutine and what it awaits, if the call suspended. Otherwise None and the call's
+            return value, which is `_UNBEGUN` if the call was skipped.
     """
     coroutine = call.begin()
     if coroutine is None:
@@ -171,7 +180,8 @@ def _first_step(call: Call) -> tuple[Coroutine[Any, Any, Any] | None, Any]:
     try:
         return coroutine, coroutine.send(None)
     except StopIteration as end:
-        # A decorated handler returned another coroutine, which the caller must run next.
+        # A decorator around the handler returned a coroutine without awaiting it. The caller must
+        # run that coroutine next.
         if type(end.value) is types.CoroutineType:
             return end.value, None
         return None, end.value

@@ -20,7 +20,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class Hooks:
-    """A worker's hooks, each kind in calling order."""
+    """The functions that a worker calls before and after each attempt, in calling order."""
 
     before: tuple[Callable[[Context], object], ...] = ()
     after: tuple[Callable[[Context, BaseException | None], object], ...] = ()
@@ -28,7 +28,11 @@ class Hooks:
     def around(
         self, context: Context, call: Callable[[], _T], on_failed_cleanup: Callable[[], object]
     ) -> _T:
-        """Makes a blocking call between the hooks."""
+        """Runs the `before` hooks, `call` and the `after` hooks, and returns the call's result.
+
+        The `after` hooks always run. If one raises, its exception is logged and `on_failed_cleanup`
+        is called.
+        """
         error: BaseException | None = None
         try:
             for before in self.before:
@@ -46,7 +50,7 @@ class Hooks:
                     on_failed_cleanup()
 
     async def around_async(self, context: Context, call: Callable[[], Awaitable[_T]]) -> _T:
-        """Awaits a call between the hooks."""
+        """Runs the `before` hooks, awaits `call`, and runs the `after` hooks even on failure."""
         error: BaseException | None = None
         try:
             for before in self.before:
@@ -80,7 +84,7 @@ def check_hook(function: Callable[..., Any], *parameters: str) -> None:
 
 
 def _finish(returned: object) -> None:
-    """Runs an async hook of a plain handler on an event loop of its own."""
+    """If a hook returned a coroutine, runs that coroutine to its end on a new event loop."""
     if inspect.iscoroutine(returned):
         asyncio.run(returned)
 

@@ -1,4 +1,4 @@
-"""Raises an exception in the thread of a handler that must stop but does not call `check`.
+"""Raises an exception in the thread of a handler that must stop but does not check for that.
 
 The exception is raised between two bytecode instructions, so a blocking system call or C function
 returns first. It is raised at most once, and never after `close`.
@@ -19,11 +19,11 @@ _raise_in.argtypes = (ctypes.c_ulong, ctypes.py_object)
 
 
 class _Withdrawn(BaseException):
-    """Replaces an exception that may not have been raised yet."""
+    """Overwrites an interrupt that is still pending in a thread. `Interrupt.close` catches it."""
 
 
 class Interrupt:
-    """Interrupts the thread that created it when the attempt must stop, until `close`."""
+    """Raises an exception in the creating thread if the attempt must stop before `close`."""
 
     def __init__(self, control: Control) -> None:
         self._thread = threading.get_ident()
@@ -38,13 +38,14 @@ class Interrupt:
                 _raise_in(self._thread, type(cause))
 
     def close(self) -> None:
-        """Ends interruption, and discards an exception that is pending but not raised yet."""
+        """Prevents further interrupts, and discards one that is pending but not raised yet."""
         with self._lock:
             was_raised, self._open = not self._open, False
         if was_raised:
-            # Replace the pending exception with `_Withdrawn`, and wait to catch that. Clearing it
-            # with NULL leaves a flag set in Python 3.11, and any function that is then called under
-            # a debugger or a coverage tracer hangs.
+            # Replace the pending exception with `_Withdrawn`, and wait to catch that. The
+            # documented way to clear a pending exception, passing NULL to
+            # `PyThreadState_SetAsyncExc`, leaves a flag set in Python 3.11, and any function that
+            # is then called under a debugger or a coverage tracer hangs.
             with contextlib.suppress(_Withdrawn):
                 _raise_in(self._thread, _Withdrawn)
                 while True:

@@ -3,9 +3,9 @@
     worker ── stop requests ──▶ child: the main thread runs the handler
            ◀── progress, checkpoints, secrets to mask, log records, outcome ──
 
-The supervisor (see `supervise`) starts a new interpreter for each attempt, which imports the
-handler's module as multiprocessing's "spawn" does. The supervisor also enforces the grace period
-and the lease.
+A supervisor process (see `supervise`) starts a new interpreter for each attempt, which imports the
+handler's module as multiprocessing's "spawn" does. The supervisor also kills the child if it
+outlasts its lease, or the grace period after a stop request.
 """
 
 from __future__ import annotations
@@ -63,11 +63,13 @@ class Work:
     """The work for a child process. It is pickled, so functions are passed by name.
 
     Attributes:
-        hooks: unpickled first, so their modules can set up a framework before the handler loads.
+        hooks: the functions to call before and after the handler. This field is first so that it is
+            unpickled first: importing a hook's module can then set up a framework that the
+            handler's module needs.
         call: runs the handler and returns its encoded result.
         failure: converts the handler's exception to the failure to report.
         interrupt: raise an exception in the handler when it must stop.
-        ends: when the attempt times out, on `boottime`. None means no limit.
+        ends: when the attempt times out, on the `boottime` clock. None means no limit.
     """
 
     hooks: Hooks = field(default_factory=Hooks)
@@ -80,7 +82,7 @@ class Work:
 
 
 def is_importable(function: Callable[..., Any]) -> bool:
-    """Whether another process finds the function by its name."""
+    """Whether pickle can refer to the function by name, so that a child process can import it."""
     try:
         pickle.dumps(function)
     except Exception:
@@ -89,7 +91,11 @@ def is_importable(function: Callable[..., Any]) -> bool:
 
 
 def is_top_level(function: Callable[..., Any]) -> bool:
-    """Whether the function will be importable once its decorators have returned."""
+    """Whether the function is defined at the top level of a module.
+
+    Unlike `is_importable`, this works while the function is being decorated, when its name is not
+    bound yet.
+    """
     return inspect.isfunction(function) and function.__qualname__.isidentifier()
 
 
@@ -159,7 +165,8 @@ def _run_child(
                 on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
             )
         finally:
-            # Closing the socket would not end the listener, because processes that the child forked
+            # Shut the child's end of the socket down, so that the listener thread reads
+            # end-of-file. Closing it would not be enough, because processes that the child forked
             # may still have it open.
             theirs.shutdown(socket.SHUT_WR)
             listener.join()
@@ -169,7 +176,7 @@ def _run_child(
 
 
 def _relay(output: Output, file: int, chunk: bytes) -> None:
-    """Keeps a chunk of the child's output, and copies it to the worker's stdout or stderr."""
+    """Adds a chunk of the child's output to `output`, and to the worker's stdout or stderr."""
     output.add(chunk)
     with contextlib.suppress(OSError):
         while chunk:
@@ -220,18 +227,23 @@ def _send(pipe: Connection, message: tuple[Any, ...]) -> None:
 
     A frozen child must not block the thread that has to kill it.
     """
-    with contextlib.suppress(OSError, ValueError):  # the child has exited; the caller finds out
+    # These errors mean that the child has exited, which `supervise` detects by itself.
+    with contextlib.suppress(OSError, ValueError):
         room = select.poll()
         room.register(pipe, select.POLLOUT)
         if room.poll(0):
             pipe.send(message)
 
 
-# In the child
+# Code that runs in the child process
 
 
 def main() -> None:
-    """The child's entry point. Its work is on stdin, and its last argument is the socket."""
+    """Runs one attempt in the child process, and exits.
+
+    The pickled `Work` arrives on stdin. The last command-line argument is the file descriptor of
+    the socket to the worker.
+    """
     pipe = Connection(int(sys.argv[-1]))
     os.set_inheritable(pipe.fileno(), False)
     importing.set()
@@ -273,7 +285,10 @@ def _call(work: Work, pipe: Connection) -> None:
 
 
 def _failure_fields(work: Work, error: BaseException) -> tuple[str, str, bool, float | None, str]:
-    """The arguments of `_failed`, followed by the traceback. Never raises."""
+    """Returns a failure's kind, message, retryable flag, retry delay and traceback.
+
+    The child sends these plain values to the worker. This function never raises.
+    """
     try:
         trace = traceback_of(error)
         failed = work.failure(error)
@@ -304,7 +319,8 @@ class _ChildControl(Control):
         return float("inf") if self._ends is None else max(0.0, self._ends - boottime())
 
     def send(self, message: tuple[Any, ...]) -> None:
-        # If the worker has exited, `listen` handles that.
+        # Ignore a failed send. It means that the worker has exited, and `listen` then ends this
+        # process.
         with self._send_lock, contextlib.suppress(OSError):
             self._pipe.send(message)
 
@@ -313,7 +329,9 @@ class _ChildControl(Control):
         with contextlib.suppress(EOFError, OSError):
             while True:
                 self._take(self._pipe.recv())
-        os._exit(1)  # The worker is gone, and the process that would kill this one may be too.
+        # The worker has exited. Exit too, because the supervisor process that would normally kill
+        # this child may also be gone.
+        os._exit(1)
 
     def _take(self, message: tuple[Any, ...]) -> None:
         if message[0] == "stop":
@@ -327,7 +345,8 @@ class _ChildControl(Control):
     def secret(self, namespace: str, name: str) -> str:
         value = self._secrets.get(namespace, name)
         revealed.add(value)
-        # The worker masks this process's output, so it must have the value before it is printed.
+        # The worker masks secrets in this process's output. Wait until it has received the value,
+        # so that the handler cannot print the secret before then.
         self._request("secret", value).result()
         return value
 

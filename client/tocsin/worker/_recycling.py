@@ -7,11 +7,11 @@ import sys
 from tocsin._input.sizes import shown_size, size_bytes
 from tocsin._platform.process import resident_bytes
 
-MEMORY_BYTES_MIN = 1024**2  # a smaller number was probably meant in another unit
+MEMORY_BYTES_MIN = 1024**2  # the lowest `max_memory`; a lower one was probably not meant as bytes
 
 
 class Lifetime:
-    """Decides when a worker must drain, so that its supervisor can replace it.
+    """Decides when a worker must drain and exit, so that a process manager can restart it.
 
     Attributes:
         starts_left: how many more attempts may start.

@@ -21,7 +21,7 @@ async def awaited(value: Any) -> Any:
 def result_of(
     coroutine: object, context: Context, loop: asyncio.AbstractEventLoop | None = None
 ) -> Any:
-    """Blocks until the coroutine has ended. A request to stop the attempt cancels it.
+    """Runs the coroutine and returns its result. A request to stop the attempt cancels it.
 
     Args:
         loop: The loop of the async handlers, which runs on another thread. Default: a new one.
@@ -37,7 +37,9 @@ def result_of(
         unregister = context.on_stop(cancel)
         try:
             return await awaited(coroutine), None
-        except BaseException as error:  # `SystemExit` would otherwise stop the loop
+        # Return the error instead of raising it, because a `SystemExit` raised in a task would stop
+        # the event loop.
+        except BaseException as error:
             return None, error
         finally:
             unregister()

@@ -1,7 +1,7 @@
 """Keeps the worker's signal handlers out of processes that a handler forks.
 
-A forked child shares asyncio's wakeup socket. Without a reset, the SIGTERM that a process pool
-sends to its child would drain the worker and leave the child running.
+A forked child shares asyncio's wakeup socket. Unless the child resets its signal handling, a
+SIGTERM that a process pool sends to the child would drain the worker and leave the child running.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def reset_in_children() -> Iterator[None]:
 
 
 def _block() -> None:
-    """Blocks the signals during a fork, as one could arrive before the child resets them."""
+    """Blocks SIGTERM and SIGINT during a fork, until the child has reset its signal handlers."""
     _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS) if _serving else None
 
 
@@ -42,7 +42,8 @@ def _reset() -> None:
         _serving.clear()
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        # Ctrl-C reaches the whole process group, but a draining worker lets its handlers finish.
+        # Ignore SIGINT in the child. Ctrl-C sends it to the whole process group, but should only
+        # drain the worker, which lets running handlers and their children finish.
         signal.signal(signal.SIGINT, lambda *_: None)
     _unblock()
 

@@ -8,7 +8,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-FLUSH_TIMEOUT_S = 2.0  # for all flushes together, so a dead collector cannot hold up the attempt
+# Seconds to wait for all flushes together, so that an unreachable telemetry server cannot hold up
+# the attempt.
+FLUSH_TIMEOUT_S = 2.0
 
 _PROVIDERS = {
     "opentelemetry.trace": "get_tracer_provider",
@@ -25,7 +27,7 @@ def flushed() -> Iterator[None]:
     finally:
         deadline = time.monotonic() + FLUSH_TIMEOUT_S
         threads = [threading.Thread(target=flush, daemon=True) for flush in _flushes()]
-        with contextlib.suppress(RuntimeError):  # out of threads
+        with contextlib.suppress(RuntimeError):  # raised if no thread can be started
             for thread in threads:
                 thread.start()
             for thread in threads:

@@ -1,8 +1,9 @@
-"""Runs plain handlers on reused threads.
+"""Runs non-async handlers on reused threads.
 
-`ThreadPoolExecutor` wakes a thread for every call and joins its threads at exit. Here a thread runs
-call after call, while one more stands by to take over the rest as soon as a call blocks. Threads
-are daemons, so a handler that ignores a stop request cannot keep the process alive.
+`ThreadPoolExecutor` wakes a thread for every call and joins its threads at exit. Here one thread
+runs the queued calls in sequence. A second, standby thread takes over the remaining calls as soon
+as a call blocks. Threads are daemons, so a handler that ignores a stop request cannot keep the
+process alive.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ IDLE_S = 2.0  # a thread exits after this long without work
 
 
 class BlockingCall(Protocol):
-    name: str  # for the thread, while it runs the call
+    name: str  # used in the thread's name while the thread runs the call
 
     def run_sync(self) -> bool:
         """Makes the call and records its outcome. Returns whether the thread must then exit."""
 
     def no_thread(self, error: RuntimeError) -> None:
-        """Records that the system refused a thread for the call."""
+        """Records the call as failed, because no thread could be started for it."""
 
 
 class ThreadRunner:
-    """Starts every call without waiting for another to end.
+    """Runs calls on threads, and adds threads as needed so that no call waits for another.
 
-    A thread exits after a call that failed, which may have left a broken connection or an open
-    transaction in a `threading.local`.
+    A thread exits after a call that failed, because the call may have left a broken connection or
+    an open transaction in a `threading.local`.
 
     Args:
         flush: delivers the outcomes recorded so far. Called from any thread.
@@ -107,7 +108,9 @@ class ThreadRunner:
                     thread.name = "tocsin-idle"
                     return False
                 call = self._calls.popleft()
-            # This call may block, so flush earlier outcomes now, unless a standby thread will.
+            # This call may block. Deliver the outcomes of earlier calls first, and wake a standby
+            # thread for the remaining calls. A standby thread that is already awake does both
+            # itself.
             if is_first or not self._has_standby:
                 is_first = False
                 self._flush()

@@ -12,8 +12,9 @@ from typing import Any
 def snapshot() -> Callable[[], contextvars.Context]:
     """Returns a function that makes copies of the caller's context variables as they are now.
 
-    The `decimal` context and Sentry's scopes are changed in place, so each copy gets its own. A
-    default `decimal` context is left out, because `decimal` creates it on demand.
+    The `decimal` context and Sentry's scopes are mutable, so each copy gets its own, and one
+    attempt's changes do not reach another. A default `decimal` context is left out, because
+    `decimal` creates it on demand.
     """
     base = contextvars.Context()
     makers: dict[contextvars.ContextVar[Any], Callable[[], object]] = {}
