@@ -1,8 +1,9 @@
-"""Finds the attempt that a thread works for, so that its log records reach that attempt's log.
+"""Links threads to the attempt that started them, so their log records reach its run log.
 
 Threads do not inherit context variables. `install` therefore wraps `Thread.start` and
-`ThreadPoolExecutor.submit`. Outside an attempt the wrappers do nothing, and inside one they only
-note the attempt: the thread's context variables stay as they would be.
+`ThreadPoolExecutor.submit`. When a handler calls either, the wrapper records which attempt the
+thread belongs to. It does not change the thread's context variables, and does nothing outside an
+attempt.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _local = threading.local()
 
 
 def current_control() -> Control | None:
-    """The attempt that this task or thread works for, if any."""
+    """Returns the `Control` of the attempt that this task or thread belongs to, or None."""
     try:
         return current().control
     except LookupError:
@@ -36,7 +37,8 @@ def install() -> None:
     """Wraps `Thread.start` and `ThreadPoolExecutor.submit`, once per process."""
     start = threading.Thread.start
     submit: Callable[..., Any] = concurrent.futures.ThreadPoolExecutor.submit
-    # An InterpreterPoolExecutor pickles its calls and runs them without this module's state.
+    # Calls submitted to an InterpreterPoolExecutor are not wrapped, because it pickles them and
+    # runs them in another interpreter, which lacks this module's state.
     isolated = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
 
     @functools.wraps(start)

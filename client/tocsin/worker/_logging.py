@@ -1,13 +1,14 @@
-"""Fits the worker into an application's `logging` configuration, whenever that is applied.
+"""Captures and masks log records without changing the application's `logging` configuration.
 
-The worker adds no log handler: the next `dictConfig` would remove it, it would disable
-`basicConfig`, and it would miss loggers that do not propagate. It wraps `Logger.callHandlers`
-instead, which every record passes once, after its logger's level and filters. There a record is
-masked, copied to its attempt's log, and printed if the application has no handler for it.
+The worker adds no log handler, for three reasons: the next `dictConfig` would remove it,
+`basicConfig` does nothing once the root logger has a handler, and a handler would miss loggers that
+do not propagate. The worker wraps `Logger.callHandlers` instead, which every record passes once,
+after its logger's level and filters. The wrapper masks the record, copies it to its attempt's log,
+and prints it if the application has no handler for it.
 
-Other libraries, such as Sentry, wrap the same method. The wrapper therefore calls the function that
-it replaced for every record that would exist without the worker, changes a record only to mask it,
-and stays installed.
+Other libraries, such as Sentry, wrap the same method. To keep them working, the wrapper passes on
+every record that would exist without the worker, changes a record only to mask it, and is never
+removed.
 """
 
 from __future__ import annotations
@@ -32,15 +33,18 @@ CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _FORMATTER = logging.Formatter(LOG_FORMAT)
 _STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
 _OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
-# No logging configuration names this logger, so it is disabled only by the blanket option
-# `disable_existing_loggers`. `_keep_enabled` checks it to tell that option from a deliberate
-# disabling of Tocsin's loggers.
+# This logger detects the `dictConfig` option `disable_existing_loggers`: no configuration names it,
+# so nothing else disables it. `_keep_enabled` uses it to tell whether Tocsin's loggers were
+# disabled by that option or on purpose.
 _canary = logging.getLogger("tocsin.canary")
 _canary.disabled = any(logger.disabled for logger in _OWN_LOGGERS)
 
 
 class _Level(int):
-    """A log level set by the worker. Comparing with `is` tells it from the application's."""
+    """A log level that the worker set.
+
+    It equals the standard level, but `is` tells it apart from one that the application set.
+    """
 
 
 # When the root logger has this level, INFO records go to run logs, but not to the application's log
@@ -53,12 +57,12 @@ _BY_DEFAULT = _Level(logging.INFO)
 
 @dataclass
 class _State:
-    """The settings of this process.
+    """The worker's logging settings for this process.
 
     Attributes:
         console: prints the records that the application has no handler for.
-        to_parent: in an attempt's process, adds text to the run log.
-        capturing: the number of running workers that capture records.
+        to_parent: in an attempt's child process, sends text to the worker for the run log.
+        capturing: the number of running workers that copy log records to run logs.
     """
 
     console: logging.Handler | None = None
@@ -68,11 +72,16 @@ class _State:
 
 _state = _State()
 _lock = threading.Lock()
-_local = threading.local()  # `printed` is the record that the console has just printed
+# `_local.printed` is the record that the console handler has just printed on this thread.
+# `logging.lastResort` skips that record, so that it is not printed twice.
+_local = threading.local()
 
 
 def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
-    """Unless the root logger has handlers, prints INFO records that no handler takes to stderr."""
+    """Prints records of level INFO and above to stderr if no log handler takes them.
+
+    It does nothing if the root logger already has handlers.
+    """
     install()
     if logging.root.handlers:
         return
@@ -116,7 +125,7 @@ def serving(*, capture: bool) -> Iterator[None]:
 
 
 def install() -> None:
-    """Wraps `logging`, once in a process."""
+    """Wraps `Logger.callHandlers` to mask and capture records. Later calls do nothing."""
     with _lock:
         _install()
 
@@ -141,7 +150,8 @@ def _install() -> None:
             return
         if (console := _state.console) is not None:
             if _is_unhandled(logger):
-                console.handle(copy.copy(record))  # formatting adds attributes
+                # Pass a copy, because formatting adds attributes that other handlers would see.
+                console.handle(copy.copy(record))
                 if level is _BY_DEFAULT:
                     return
                 _local.printed = record
@@ -159,7 +169,7 @@ def _install() -> None:
 
 
 def _keep_enabled(logger: logging.Logger) -> None:
-    """Exempts a logger from `disable_existing_loggers`, which is on by default."""
+    """Keeps a logger enabled despite `disable_existing_loggers`, a default of `dictConfig`."""
 
     def get(self: logging.Logger) -> bool:
         return bool(vars(self).get("disabled")) and not _canary.disabled
@@ -182,7 +192,10 @@ def _capture(logger: logging.Logger, record: logging.LogRecord) -> None:
 
 
 def _line(record: logging.LogRecord) -> str:
-    """Formats a copy of the record, because formatting adds attributes that others would see."""
+    """Returns the record as a line for the run log.
+
+    It formats a copy, because formatting adds attributes that other log handlers would see.
+    """
     return f"{_FORMATTER.format(copy.copy(record))}\n"
 
 
@@ -196,7 +209,7 @@ def _chain(logger: logging.Logger) -> list[logging.Logger]:
 
 
 def _is_unhandled(logger: logging.Logger) -> bool:
-    """Whether a logger's records propagate to the root without reaching any real handler."""
+    """Whether a logger's records reach the root logger and meet no handler but `NullHandler`."""
     if logging.root.handlers:
         return False
     while True:
@@ -209,7 +222,10 @@ def _is_unhandled(logger: logging.Logger) -> bool:
 
 
 def _is_printed(logger: logging.Logger, record: logging.LogRecord) -> bool:
-    """Whether the record may go to stdout or stderr. Only file and null handlers are ruled out."""
+    """Whether a log handler may print the record to stdout or stderr.
+
+    Every handler other than a `FileHandler` or `NullHandler` is assumed to print.
+    """
     handlers = [handler for each in _chain(logger) for handler in each.handlers]
     if not handlers:
         return record.levelno >= logging.WARNING  # `logging.lastResort` prints these
@@ -232,7 +248,7 @@ def _keep_format(console: logging.Handler) -> None:
 
 
 def _mask(record: logging.LogRecord) -> None:
-    """Masks the secrets that handlers have read, wherever they appear in a log record.
+    """Masks the secrets that job handlers have read, wherever they appear in a log record.
 
     The message and the exception are replaced with plain text only if masking the record's fields
     leaves a secret in them.
@@ -241,7 +257,7 @@ def _mask(record: logging.LogRecord) -> None:
     for name in (fields.keys() - _STANDARD_FIELDS) | {"args", "exc_text", "stack_info"}:
         fields[name] = _masked(fields.get(name))
     if isinstance(record.msg, dict):
-        # Formatters such as structlog's need it to stay a dict.
+        # Keep the message a dict, because formatters such as structlog's require that.
         record.msg = {key: _masked_object(item) for key, item in record.msg.items()}
     # Ignore a malformed record here. The log handlers will report it.
     with contextlib.suppress(Exception):
@@ -255,7 +271,7 @@ def _mask(record: logging.LogRecord) -> None:
 
 
 def _masked_object(value: Any) -> Any:
-    """Like `_masked`, but any other object that shows a secret is replaced by its masked `repr`."""
+    """Masks secrets in a value. If its `repr` still shows one, returns that `repr`, masked."""
     value = _masked(value)
     with contextlib.suppress(Exception):
         shown = repr(value)
@@ -265,7 +281,10 @@ def _masked_object(value: Any) -> Any:
 
 
 def _masked(value: Any, depth: int = 4) -> Any:
-    """Masks secrets in text and in plain containers. Text without one is returned as is."""
+    """Masks secrets in a string, or in tuples, lists and dicts up to `depth` levels deep.
+
+    A string without a secret is returned as the same object, so callers can compare with `is`.
+    """
     if isinstance(value, str):
         text = encodable(value)
         masked = revealed.mask(text)

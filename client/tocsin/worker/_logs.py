@@ -1,7 +1,8 @@
 """Collects the output and log records of attempts, and uploads them in the background.
 
-A log begins with an attempt's first byte, and the uploader learns of its end from the lease. An
-attempt without output therefore runs none of this code, and no report waits for an upload.
+An attempt's log is created when it first writes output, and is complete once its lease is marked
+`finished`. An attempt without output therefore runs none of this code, and no report waits for an
+upload.
 """
 
 from __future__ import annotations
@@ -31,18 +32,22 @@ if TYPE_CHECKING:
     from tocsin._transport.web import WebClient
 
 FIRST_UPLOAD_S = 1.0
-UPLOAD_EVERY_S = 0.5  # pause between a running attempt's uploads, unless a whole chunk is waiting
+# Seconds between two uploads of a running attempt's log, unless a full chunk is waiting.
+UPLOAD_EVERY_S = 0.5
 TICK_S = 0.1
 RETRY_S = 1.0
-GIVE_UP_S = 600.0  # a log that is unsent this long after its attempt ended is dropped
+GIVE_UP_S = 600.0  # a log still unsent this many seconds after its attempt ended is dropped
 FLUSH_S = 10.0  # how long a stopping worker waits for uploads
 DISCOVER_EVERY_S = 30.0
 WARN_EVERY_S = 60.0
 TIMEOUT_S = 10.0
-UPLOADS_MAX = 4  # concurrent uploads
-SMALL_BYTES = 16 * 1024  # chunks up to this size share a request
-LOGS_MAX = 20_000  # logs kept at once; more than a worker has slots
-# The most output, as JSON, that fits in a result beside its other fields.
+UPLOADS_MAX = 4  # the most upload requests in progress at once
+SMALL_BYTES = 16 * 1024  # chunks up to this size are sent together with those of other logs
+# Old logs of ended attempts are dropped when this many are held. It exceeds the most slots that a
+# worker can have, so running attempts alone never reach it.
+LOGS_MAX = 20_000
+# A command's result includes an excerpt of its output. This is the most output, in bytes of JSON,
+# that fits beside the result's other fields.
 EXCERPT_BYTES = RESULT_BYTES_MAX - 2048
 
 log = logging.getLogger("tocsin.worker")
@@ -54,8 +59,8 @@ class _Log:
     spool: Spool
     due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
     ended: float | None = None
-    # Whether all of this log also went to the output excerpt in the attempt's report. If so, a log
-    # that fits in the excerpt needs no upload.
+    # Whether everything in this log was also written to the output excerpt in the attempt's report.
+    # If so, and the excerpt can hold all of it, the log needs no upload.
     in_report: bool = True
     rejected: bool = False
 
@@ -85,7 +90,10 @@ class _Chunk:
 
 
 class Uploader:
-    """The logs of one worker. Its thread starts with the first output."""
+    """Buffers and uploads the logs of a worker's attempts.
+
+    Uploads run on a background thread, which starts when an attempt first writes output.
+    """
 
     def __init__(
         self, pool: Callable[[], Router], find_urls: Callable[[Router, float], Awaitable[list[str]]]
@@ -103,7 +111,10 @@ class Uploader:
         self._closing = self._closed = self._overflowed = False
 
     def write(self, lease: Lease, data: bytes, *, in_report: bool) -> None:
-        """Adds to an attempt's log, from any thread."""
+        """Appends to an attempt's log. Any thread may call this.
+
+        `in_report` means that the data also goes to the output excerpt in the attempt's report.
+        """
         if not data or os.getpid() != self._pid:  # a forked child has no uploader
             return
         with self._lock:
@@ -117,7 +128,7 @@ class Uploader:
         return lease.key in self._logs
 
     async def close(self, within: float = FLUSH_S) -> None:
-        """Uploads what is left, until an upload fails or the time is up."""
+        """Waits for the remaining logs to upload, until one fails or `within` seconds pass."""
         self._closing, self._retry_at = True, 0.0
         deadline = time.monotonic() + within
         try:
@@ -128,7 +139,8 @@ class Uploader:
 
     def _begin(self, lease: Lease) -> _Log:
         if len(self._logs) >= LOGS_MAX:
-            self._overflowed = True  # logging here, under the lock, could deadlock
+            # `_serve` logs the warning later, because logging under the lock could deadlock.
+            self._overflowed = True
             ended = [entry for entry in self._logs.values() if entry.lease.finished]
             for entry in ended[: LOGS_MAX // 10]:
                 self._drop(entry)
@@ -137,7 +149,8 @@ class Uploader:
             thread = threading.Thread(
                 target=lambda: asyncio.run(self._serve()), name="tocsin-logs", daemon=True
             )
-            with contextlib.suppress(RuntimeError):  # out of threads; the next log tries again
+            # If no thread can be started, the next new log tries again.
+            with contextlib.suppress(RuntimeError):
                 thread.start()
                 self._thread = thread
         return entry
@@ -167,7 +180,8 @@ class Uploader:
                         all(each.spool.sent == each.spool.size for each in due)
                         and not self._closing
                     ):
-                        await asyncio.sleep(TICK_S)  # so that the next logs share a request
+                        # Pause, so that more logs accumulate and can share the next request.
+                        await asyncio.sleep(TICK_S)
                 except Exception as error:
                     self._warn(f"upload failed: {error}")
                     self._retry_at = self._discover_at = time.monotonic() + RETRY_S
@@ -186,7 +200,7 @@ class Uploader:
             enough = CHUNK_BYTES if spool.sent else RESULT_BYTES_MAX
             return spool.size - spool.sent > (0 if now >= entry.due else enough)
         if entry.ended is None:
-            with self._lock:  # waits for a write that is under way
+            with self._lock:  # taking the lock waits for any `write` in progress
                 entry.ended = now
         if now - entry.ended > GIVE_UP_S or (entry.in_report and _fits_excerpt(spool)):
             self._drop(entry)
@@ -209,7 +223,7 @@ class Uploader:
                 try:
                     sent |= await self._upload_batch(pool, batch)
                 except Unavailable:
-                    break  # the single uploads below report it
+                    break  # the logs are sent one by one below, which raises if the error persists
         waiting = (entry for entry in due if entry.lease.key not in sent)
 
         async def upload() -> None:
@@ -223,9 +237,10 @@ class Uploader:
                 raise error
 
     async def _upload_batch(self, pool: Router, batch: list[_Chunk]) -> set[Key]:
-        """Returns the attempts whose chunks were stored. The others are sent one by one.
+        """Uploads several chunks in one request. Returns the lease keys of those that were stored.
 
-        That also covers a web process of an older release, which takes no batches.
+        The caller sends the remaining chunks one by one. A web process of an older release rejects
+        batches, so every chunk is then sent that way.
         """
         try:
             stored = await self._post(pool, APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
@@ -274,7 +289,7 @@ class Uploader:
 
 
 def _batches(logs: list[_Log]) -> Iterator[list[_Chunk]]:
-    """Groups the small chunks by shard, within the limits of one request."""
+    """Yields the small chunks of these logs in batches that each fit one request to one shard."""
     small = [e for e in logs if not e.rejected and e.spool.size - e.spool.sent <= SMALL_BYTES]
     batch: list[_Chunk] = []
     size = 0

@@ -1,4 +1,7 @@
-"""The output of an attempt's processes. Every chunk passes through `Output.add`, after masking."""
+"""Keeps an excerpt of the output of an attempt's processes, for the attempt's report.
+
+Callers mask secrets in each chunk before they pass it to `Output.add`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 class Output:
-    """Keeps the head and tail of the output in bounded memory. `log` receives all of it."""
+    """Keeps the start and end of the output in bounded memory.
+
+    All of the output is also passed to the `log` callback.
+    """
 
     def __init__(
         self,
@@ -43,7 +49,7 @@ class Output:
             del self._tail[: -self._tail_bytes]
 
     def tail(self, limit: int) -> str:
-        """The last bytes as text, with any cut marked."""
+        """Returns the last `limit` bytes as text, with a note if earlier output is left out."""
         kept = bytes(self._tail[-limit:])
         if len(kept) < limit and self.size == len(self._head) + len(self._tail):
             kept = bytes(self._head[-(limit - len(kept)) :]) + kept
@@ -52,7 +58,7 @@ class Output:
         return f"[... {left_out} bytes left out ...]\n{text}" if left_out else text
 
     def details(self, process: ProcessExit | None) -> AttemptDetails:
-        """The details to store for an attempt that did not succeed."""
+        """Returns the output excerpt and exit status to report for an unsuccessful attempt."""
         text, left_out = self._text(len(self._head), len(self._tail))
         return AttemptDetails(output=text, output_truncated_bytes=left_out, process=process)
 

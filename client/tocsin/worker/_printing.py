@@ -1,8 +1,9 @@
 """Copies what a handler writes to `sys.stdout` and `sys.stderr` to its run log, masking secrets.
 
-`install` wraps the `write` method of the two streams instead of replacing them. They keep their
-type and identity, and code that holds a reference to one is captured too. Outside an attempt, and
-while log handlers print a record that is already in the run log, the wrapper only passes text on.
+`install` wraps the `write` method of the two streams instead of replacing the streams. They keep
+their type and identity, so output is captured even from code that saved a reference to one earlier.
+The wrapper captures nothing outside an attempt, or while a log handler prints a record that is
+already in the run log.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from tocsin.worker._helper_threads import current_control
 from tocsin.worker._secrets import RevealedMasker
 
 Write = Callable[[str], object]
-# The masker of each stream and thread of an attempt. It holds back text that may start a secret.
+# An attempt's secret maskers, one for each stream and thread. A masker holds back text that may be
+# the start of a secret until the next write.
 Maskers = dict[tuple[Write, int], RevealedMasker]
 
 
@@ -30,7 +32,7 @@ _local = _Local()
 
 
 def install() -> None:
-    """Wraps the current streams, unless that has been done or they do not allow it."""
+    """Wraps `write` on stdout and stderr, unless it is already wrapped or cannot be replaced."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(AttributeError, TypeError):
             if not hasattr(stream.write, "_tocsin_wrapper"):
@@ -54,7 +56,7 @@ def _wrap(stream: Any) -> None:
 
 
 def uncaptured(function: Callable[..., object], /, *args: Any) -> None:
-    """Calls a function whose output does not belong in the run log."""
+    """Calls a function without copying what it prints to the run log."""
     before, _local.is_passing = _local.is_passing, True
     try:
         function(*args)
@@ -73,7 +75,7 @@ def emit(control: Control, write: Write, text: str, maskers: Maskers | None) -> 
 
 
 def finish(control: Control, maskers: Maskers) -> None:
-    """Emits the text that was held back as a possible secret, at the end of an attempt."""
+    """At the end of an attempt, writes out text held back as the possible start of a secret."""
     for (write, _), masker in maskers.copy().items():
         if tail := masker.flush():
             with contextlib.suppress(Exception):  # the stream may be closed

@@ -23,11 +23,12 @@ MASK = b"***"
 # A part of a secret, such as one of its lines, is also masked on its own if it is at least this
 # long.
 PART_LENGTH_MIN = 8
-REVEALED_MAX = 1_000  # values that a process masks; the least recently read is dropped
+# The most secret values that a process masks. Beyond that, the least recently read is forgotten.
+REVEALED_MAX = 1_000
 
 
 def is_secret_name(name: object) -> bool:
-    """Whether this is a valid name, and therefore a single path component."""
+    """Whether `name` is a valid secret name. Such a name is safe to use as a file name."""
     return isinstance(name, str) and SECRET_NAME.fullmatch(name) is not None
 
 
@@ -37,12 +38,13 @@ def namespace_of(context: Context) -> str:
 
 
 class Secrets:
-    """A worker's secrets.
+    """Looks up a worker's secrets by namespace and name.
 
     Args:
-        directory: holds `<namespace>/<name>`. Each lookup reads the file again.
-        values: fixed secrets, which take precedence. The key is `namespace/name`, or a bare name
-            for all namespaces.
+        directory: the folder with a file `<namespace>/<name>` for each secret. Each lookup reads
+            the file again.
+        values: secrets given directly, which take precedence over the files. The key is
+            `namespace/name`, or a bare name for all namespaces.
     """
 
     def __init__(
@@ -102,20 +104,25 @@ def _missing(key: str, hint: str) -> AttemptFailed:
 
 
 def url_parts(url: str) -> list[str]:
-    """A secret URL and the parts of it that a server or an error message might repeat."""
+    """Returns the strings to mask for a secret URL.
+
+    They are the URL itself, and the parts of it that a server or an error message might repeat.
+    """
     authority, path = re.findall(r"([^/?]*)(.*)", url.partition("://")[2])[0]
     parts = [path, *re.split(r"[/?&=]", path)]
-    if not url.startswith("http"):  # some Apprise URLs have a token in place of the host
+    # Some URLs of the Apprise notification library have a token in place of the host.
+    if not url.startswith("http"):
         parts.append(authority.rpartition("@")[2])
     parts = [part for part in parts if len(part) >= PART_LENGTH_MIN]
-    parts.append(authority.rpartition("@")[0].rpartition(":")[2])  # a password of any length
+    parts.append(authority.rpartition("@")[0].rpartition(":")[2])  # mask a password however short
     return [url, *parts, *map(urllib.parse.unquote, parts)]
 
 
 class Masker:
     """Replaces secret values with `***` in one stream, however it is split into chunks.
 
-    Mask before truncating, or the cut can expose part of a value.
+    Mask output before truncating it. Otherwise a cut through a secret leaves a part that no longer
+    matches, and that part is exposed.
     """
 
     def __init__(self, values: Iterable[str] = ()) -> None:
@@ -143,7 +150,7 @@ class Masker:
         return output
 
     def mask(self, text: str) -> str:
-        """Masks a complete text, independently of the stream."""
+        """Returns a complete text with its secrets masked. The state of `feed` is not affected."""
         data = text.encode("utf-8", "replace")
         return self._replace(data, 0, len(data))[0].decode()
 
@@ -167,10 +174,11 @@ class Masker:
 class Revealed:
     """The secrets that handlers in this process have read.
 
-    They stay masked after their attempt, because a cache or a connection pool may keep them.
+    A secret stays masked after the attempt that read it has ended, because a cache or a connection
+    pool may keep the value and print it later.
 
     Attributes:
-        masker: None until a secret is read.
+        masker: masks all of these secrets. None until a secret is read.
     """
 
     def __init__(self) -> None:
@@ -196,7 +204,7 @@ revealed = Revealed()
 
 
 class RevealedMasker(Masker):
-    """Masks the revealed secrets in one stream, including those that are read while it is open."""
+    """Masks, in one stream, every secret that handlers have read, even after the stream began."""
 
     def feed(self, chunk: bytes) -> bytes:
         if revealed.masker is not None:
@@ -210,7 +218,10 @@ def _quoted(value: str) -> tuple[str, ...]:
 
 
 def _partial_start(data: bytes, value: bytes) -> int:
-    """The offset of the longest tail of `data` that is an incomplete `value`."""
+    """Returns the offset at which `data` ends with the start of `value`, or else `len(data)`.
+
+    If several offsets qualify, it returns the lowest.
+    """
     start = max(-1, len(data) - len(value))
     while (start := data.find(value[0], start + 1)) >= 0:
         if value.startswith(memoryview(data)[start:]):

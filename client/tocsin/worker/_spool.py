@@ -1,7 +1,7 @@
 """Holds an attempt's output until it is uploaded: first in memory, then in a temporary file.
 
-A write never waits for the upload. Output that finds no room is dropped but still counted, so
-offsets stay true and readers see a gap.
+A write never waits for the upload. Output that fits in neither is dropped but still counted, so
+later output keeps its correct offset and readers of the log see a gap.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from typing import IO
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 
 BUFFER_BYTES = 256 * 1024  # memory for one attempt's unsent log
-MEMORY_BYTES = 32 * 1024 * 1024  # per worker
-FILES_MAX = 64  # per worker
+MEMORY_BYTES = 32 * 1024 * 1024  # memory for all unsent logs of a worker
+FILES_MAX = 64  # temporary files for all unsent logs of a worker
 DISK_FREE_MIN = 1024**3
 
 
 class Budget:
-    """The memory and files that the spools of one worker share."""
+    """Counts the memory and temporary files used by all of a worker's unsent logs."""
 
     def __init__(self) -> None:
         self.files = threading.Semaphore(FILES_MAX)
@@ -35,7 +35,7 @@ class Budget:
 
 
 class Spool:
-    """The unsent part of one log.
+    """Holds the part of one attempt's log that has not been uploaded yet.
 
     Its temporary file has two parts: the log's first `HEAD_BYTES`, and a ring buffer with the
     latest `TAIL_BYTES`.
@@ -45,10 +45,11 @@ class Spool:
         self.size = 0
         self.sent = 0
         self._budget = budget
-        self._lock = threading.RLock()  # a finalizer may log in the middle of a write
+        # Reentrant, because the garbage collector may run a finalizer that logs during a write.
+        self._lock = threading.RLock()
         self._buffer = bytearray()  # the newest bytes, up to log offset `size`
         self._file: IO[bytes] | None = None
-        self._file_start = self._file_end = 0  # offsets in the log
+        self._file_start = self._file_end = 0  # the range of log offsets written to the file
 
     def write(self, data: bytes) -> None:
         with self._lock:
@@ -62,7 +63,7 @@ class Spool:
                 self._trim(max(excess, len(self._buffer) - BUFFER_BYTES))
 
     def peek(self) -> tuple[int, bytes]:
-        """The offset and content of the next chunk to send."""
+        """Returns the log offset and the content of the next chunk to send, without removing it."""
         with self._lock:
             if self._file is None:
                 return self.size - len(self._buffer), bytes(self._buffer)
@@ -74,7 +75,7 @@ class Spool:
             return offset, os.pread(self._file.fileno(), size, position)
 
     def release(self, offset: int) -> None:
-        """Frees everything before an offset."""
+        """Marks the log as sent up to `offset`, and frees the storage that is no longer needed."""
         with self._lock:
             self.sent = max(self.sent, offset)
             self._trim(offset - (self.size - len(self._buffer)))
@@ -100,7 +101,9 @@ class Spool:
                 raise
             self._file_start = self._file_end = start
         if self._file_end != start:
-            return  # output was dropped; a new file begins once this one is sent
+            # Output was dropped after the end of the file, and the file cannot hold a gap. A new
+            # file is started once this one has been sent.
+            return
         while self._buffer:
             position, room = _place(self._file_end)
             written = os.pwrite(self._file.fileno(), self._buffer[:room], position)
@@ -116,7 +119,10 @@ class Spool:
 
 
 def _place(offset: int) -> tuple[int, int]:
-    """The position of a log offset in the file, and how many bytes follow it contiguously."""
+    """Returns a log offset's position in the file, and the room up to the end of that part.
+
+    The parts are the log's head and the ring buffer that follows it.
+    """
     if offset < HEAD_BYTES:
         return offset, HEAD_BYTES - offset
     in_ring = (offset - HEAD_BYTES) % TAIL_BYTES

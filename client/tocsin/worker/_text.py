@@ -15,7 +15,7 @@ TRACEBACK_BYTES_MAX = 12 * 1024
 
 
 def encodable(text: str) -> str:
-    """The text, with lone surrogates written as `\\udce9`."""
+    """Returns the text with each lone surrogate replaced by an escape such as `\\udce9`."""
     return text.encode("utf-8", "backslashreplace").decode()
 
 
@@ -33,13 +33,16 @@ def text_of(value: object) -> str:
 
 
 def traceback_of(error: BaseException) -> str:
-    """An exception's traceback from the handler's frame on, without its middle if it is long."""
+    """Formats an exception's traceback, leaving out the worker's own frames at the top.
+
+    A long traceback has its middle cut out. Returns an empty string if formatting fails.
+    """
     frames = error.__traceback__
     try:
         while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
             frames = frames.tb_next
         data = text_of("".join(traceback.format_exception(type(error), error, frames))).encode()
-    except BaseException:  # formatting runs the user's code
+    except BaseException:  # formatting can call the exception's own methods, which may raise
         return ""
     if (excess := len(data) - TRACEBACK_BYTES_MAX) > 0:
         half = TRACEBACK_BYTES_MAX // 2
@@ -48,7 +51,7 @@ def traceback_of(error: BaseException) -> str:
 
 
 def loggable(text: str) -> str:
-    """Makes text safe to log, so that it cannot forge a log line.
+    """Escapes text for logging, so that no part of it can pass for a separate log line.
 
     Control characters are dropped or escaped, and every line after the first is indented.
     """
