@@ -44,7 +44,7 @@ class _Registered:
 
 
 class Application:
-    """The jobs that a worker declares."""
+    """The base class of `Worker` that holds the jobs declared in code and syncs them."""
 
     endpoints: Endpoints
     credentials: str | Path | None
@@ -98,8 +98,9 @@ class Application:
 
         Nothing is sent to the cluster until `sync`. The function receives the context only if it
         has a parameter that is named `ctx` or annotated `Context`. Its other arguments are
-        converted to their annotated types. The decorator returns a `JobFunction`. Put it above
-        other decorators: runs skip those above it, and `sync` and the worker warn about them.
+        converted to their annotated types. The decorator returns a `JobFunction`. Put `@worker.job`
+        above all other decorators. Runs bypass any decorator above it, and `sync` and the worker
+        warn about that.
 
         Args:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
@@ -142,23 +143,24 @@ class Application:
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
-        All jobs are validated first. It changes only jobs that carry this application's label,
-        keeps pauses, and never cancels a run. A removed job that has unfinished runs is paused,
-        and a later sync deletes it. One that a person paused is kept. The report names
-        likely renames, and waiting runs that the new code cannot take (1,000 are checked for
-        each job).
+        All jobs are validated first. A sync changes only jobs that carry this application's label,
+        leaves paused jobs paused, and never cancels a run. If a job is no longer declared but has
+        unfinished runs, it is paused, and a later sync deletes it. An undeclared job that a person
+        paused is kept. The report names likely renames, and waiting runs that the new code cannot
+        execute (up to 1,000 runs are checked for each job).
 
         Args:
             client: Default: a client with the worker's endpoints and credentials.
             prune: Remove the application's jobs that are no longer declared.
             dry_run: Validate and report, but change nothing.
             allow_empty: Let a worker that declares no jobs remove all of the application's jobs.
-            move_runs: Move waiting runs that have an earlier queue or handler, as
-                `Client.move_runs` does. Otherwise a warning names those that are stranded.
+            move_runs: Move waiting runs to their job's current queue and handler, as
+                `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
+                handler no worker serves.
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
-                declares none of its jobs and `allow_empty` is not set.
+                declares none of the application's stored jobs and `allow_empty` is not set.
             ApiError: A call failed. Repeat the sync.
 
         Example:
@@ -263,7 +265,8 @@ class Application:
         for key in ("timeout", "grace"):
             if own.get(key) is not None:
                 own[key] = job_code.duration(key, own[key])
-        # The prefix keeps handler names distinct when several applications share a queue.
+        # Prefix the default handler name with the application's name, so that handler names stay
+        # distinct when several applications share a queue.
         prefix = f"{self.app}." if self.app else ""
         options = {key: value for key, value in options.items() if value is not None}
         name = str(options.setdefault("handler", prefix + function.__name__))
@@ -317,7 +320,7 @@ class Application:
             return self._own_client
 
     def _use_client(self, client: Client | None) -> None:
-        """Sets the client that `trigger` uses, and closes the previous one. For the test kit.
+        """Lets the test kit replace the client that `trigger` uses. Closes the previous client.
 
         After a call with None, the next trigger creates a client for the worker's endpoints.
         """

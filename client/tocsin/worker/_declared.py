@@ -63,9 +63,10 @@ class JobFunction(Protocol[_P, _R_co]):
     def __call__(self, *args: _P.args, **kwargs: _P.kwargs) -> _R_co: ...
 
     def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
-        """Creates a run with these arguments, apart from `ctx`. They extend the job's `args`.
+        """Creates a run that calls the function with these arguments. Do not pass `ctx`.
 
-        Those that the job declares in `params` are sent as parameters, which an operator may set.
+        The arguments are merged over the job's `args`. Arguments that the job declares in `params`
+        are sent as parameters, which need only the operator role.
 
         Raises:
             TypeError, ValueError: The arguments do not match the function. Nothing was sent.
@@ -76,7 +77,7 @@ class JobFunction(Protocol[_P, _R_co]):
         """Like `trigger`, without blocking the event loop."""
 
     def reschedule(self, run: str, /, **when: Any) -> Run:
-        """Calls `Client.reschedule_run`, for a run's name or the request ID that triggered it."""
+        """Calls `Client.reschedule_run`. `run` is a run's name, or its trigger's request ID."""
 
     async def reschedule_async(self, run: str, /, **when: Any) -> Run:
         """Like `reschedule`, without blocking the event loop."""
@@ -87,7 +88,7 @@ class JobFunction(Protocol[_P, _R_co]):
     def using(
         self, client: Client | AsyncClient | None = None, **options: Any
     ) -> JobFunction[_P, _R_co]:
-        """Returns a copy that triggers with this client and these options of `Client.trigger`."""
+        """Returns a copy whose triggers use this client and these `Client.trigger` options."""
 
 
 _METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
@@ -96,7 +97,7 @@ _CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).tri
 
 @dataclass(frozen=True)
 class Triggering:
-    """The methods of a `JobFunction`."""
+    """Implements the methods of a `JobFunction`, such as `trigger`, for one declared job."""
 
     name: str
     parameters: Parameters
@@ -108,7 +109,11 @@ class Triggering:
     options: Mapping[str, Any] = field(default_factory=dict)
 
     def function(self) -> JobFunction[..., Any]:
-        """Builds a real function, so that `inspect`, pickle and web frameworks accept it."""
+        """Returns a wrapper of the job's function, with this object's methods as attributes.
+
+        It is a function and not a callable object, so that `inspect`, pickle and web frameworks
+        accept it.
+        """
         original = self.parameters.function
 
         def plain(*args: Any, **kwargs: Any) -> Any:
@@ -123,7 +128,9 @@ class Triggering:
         for attribute in ("name", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute, call in _CELERY_METHODS.items():
-            if not hasattr(original, attribute):  # Keep the methods of a real Celery task.
+            # Make Celery's methods raise an error that names the Tocsin equivalent, unless the
+            # function really is a Celery task and has them.
+            if not hasattr(original, attribute):
                 setattr(made, attribute, functools.partial(_refuse, made.__name__, attribute, call))
         vars(made).update(
             {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_triggering": self}
@@ -261,7 +268,10 @@ def undecorated(function: _Function) -> _Function:
 
 
 def as_handler(function: _Function) -> _Function:
-    """The function in the form that a worker calls, with the context first."""
+    """Returns a declared function's handler, which takes the context as its first argument.
+
+    Any other function is returned unchanged.
+    """
     return cast("_Function", getattr(function, _HANDLER)) if is_declared(function) else function
 
 
@@ -274,7 +284,10 @@ def job_arguments(function: _Function, given: Mapping[str, Any]) -> dict[str, An
 
 
 def check_trigger(function: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    """Raises what a declared function's `trigger` would raise, as far as the client can know."""
+    """Checks the arguments of a declared function's `trigger` without contacting the cluster.
+
+    It raises what `trigger` would raise, for the errors that the client can detect by itself.
+    """
     own = getattr(function, "_tocsin_triggering", None)
     if isinstance(own, Triggering):
         request = own._request(args, kwargs)
@@ -283,7 +296,7 @@ def check_trigger(function: object, args: tuple[Any, ...], kwargs: dict[str, Any
 
 
 def _beyond_limits(request: Mapping[str, Any]) -> str:
-    """Why every cluster would refuse a trigger, whatever its configuration."""
+    """Returns why every cluster, however configured, would refuse this trigger. Empty if none."""
     if not _REQUEST_ID.fullmatch(request_id_or_new(request.get("request_id"))):
         return "request_id must have 1 to 64 characters from A-Z a-z 0-9 _ -"
     at, delay = request.get("at"), request.get("delay")
@@ -307,10 +320,12 @@ def job_params(function: _Function) -> Sequence[Param]:
 def param_values(
     params: Sequence[Param], given: Mapping[str, Any], time: datetime | None = None
 ) -> dict[str, Any]:
-    """Checks given values as the cluster would, and fills in defaults. Raises ValueError.
+    """Returns the values of a job's `params`, checked as the cluster would, with defaults added.
+
+    Raises ValueError if a value is not allowed.
 
     Args:
-        time: Its date is the default `today`. Default: now.
+        time: A parameter whose default is `today` gets this time's date. Default: now.
     """
     values = {}
     for param in params:
@@ -332,7 +347,7 @@ def make_handler(parameters: Parameters) -> _Function:
         try:
             return parameters.decode(arguments)
         except ValueError as error:
-            # Retryable, because a worker with newer code may accept it.
+            # Retryable, because a worker with newer code may accept the arguments.
             raise AttemptFailed(str(error), kind=ARGUMENTS_INVALID) from None
 
     def plain(context: Context, /, **arguments: Any) -> Any:
@@ -352,6 +367,6 @@ def make_handler(parameters: Parameters) -> _Function:
 
 def make_importable(handler: _Function, function: _Function) -> None:
     """Lets pickle find the handler as an attribute of the function, for `executor="process"`."""
-    with contextlib.suppress(AttributeError):  # a bound method takes no attributes
+    with contextlib.suppress(AttributeError):  # attributes cannot be set on a bound method
         setattr(function, _HANDLER, handler)
     handler.__qualname__ += f".{_HANDLER}"

@@ -1,8 +1,9 @@
-"""Finds decorators above `@worker.job` and `@worker.handler`, which runs do not pass through.
+"""Finds decorators written above `@worker.job` or `@worker.handler`, which runs bypass.
 
-Such a decorator is applied after the function has been registered, so it can only be found later,
-by looking at what the function's name is bound to. It is reported rather than applied, because it
-may be meant for direct calls only, as a web framework's or another task queue's is.
+The worker registers the function before such a decorator wraps it, so runs call the function
+without the wrapper. The wrapper can only be found later, by looking at what the function's name is
+bound to. The worker warns about the decorator instead of applying it, because it may be meant only
+for direct calls, like a web framework's or another task queue's.
 """
 
 from __future__ import annotations
@@ -22,10 +23,12 @@ _definitions: weakref.WeakSet[Definition] = weakref.WeakSet()
 
 
 class Definition:
-    """The place where a registered function is defined. Create it inside the decorator.
+    """Records where a registered function is defined, to find decorators above Tocsin's later.
+
+    It inspects the call stack, so it must be created while Tocsin's decorator is running.
 
     Attributes:
-        returned: what the decorator returned.
+        returned: the function that Tocsin's decorator returned.
     """
 
     def __init__(self, decorator: str, returned: Callable[..., Any]) -> None:
@@ -37,19 +40,20 @@ class Definition:
         _definitions.add(self)
 
     def wrapper(self) -> object | None:
-        """Returns the wrapper that a decorator above ours bound to the function's name, if any."""
+        """Returns the wrapper that a decorator above Tocsin's put around the function, or None."""
         scope = self._scope.f_locals if isinstance(self._scope, FrameType) else self._scope
         bound = scope.get(self._name)
         inner = bound.__func__ if isinstance(bound, staticmethod) else bound
         if not callable(inner) or any(inner is each for each in _layers(self.returned)):
             return None
         is_plain = type(inner) is FunctionType and not hasattr(inner, "__wrapped__")
-        # The name was rebound by a later `def`, not by a decorator.
+        # A plain function of the same name comes from a later `def`, not from a decorator.
         if is_plain and inner.__code__.co_name == self._name:
             return None
         if is_declared(inner) or any(inner is each.returned for each in list(_definitions)):
-            # The name is bound to another registered function. Either a decorator further up
-            # registered it, or it is a later function with the same name.
+            # The name is bound to another registered function. Either a second Tocsin decorator
+            # higher up registered it, or it is a later function with the same name. Report it only
+            # if it puts a wrapper around this definition's function.
             original = undecorated(inner)
             is_wrapped = any(each is self.returned for each in _layers(original))
             return original if is_wrapped else None
@@ -63,7 +67,8 @@ class Definition:
 
     def _locate(self) -> None:
         frame: FrameType | None = sys._getframe()
-        is_direct = True  # False if the application calls our decorator from its own helper
+        # False if the application calls Tocsin's decorator through a helper function of its own.
+        is_direct = True
         while frame is not None:
             if not frame.f_globals.get("__name__", "").startswith("tocsin."):
                 if code := _being_decorated(frame):
@@ -72,9 +77,10 @@ class Definition:
                     if not frame.f_code.co_flags & inspect.CO_OPTIMIZED:
                         self._scope = frame.f_locals  # the names of the enclosing module or class
                     elif not is_direct or frame.f_lineno != code.co_firstlineno:
-                        # Another decorator may be above ours, so keep the enclosing function's
-                        # frame to look the name up later. It is not kept otherwise, because it
-                        # keeps the function's locals alive.
+                        # The function is defined inside another function, and may have a decorator
+                        # above Tocsin's. Keep the enclosing frame to look the name up later. The
+                        # frame is kept only in this case, because holding it keeps its local
+                        # variables alive.
                         self._scope = frame
                     return
                 if frame.f_code.co_name == "<module>":
@@ -89,18 +95,18 @@ class Definition:
 
 
 def ignored(definitions: list[Definition]) -> list[str]:
-    """A warning for each function with a decorator that its runs do not pass through."""
+    """Returns a warning for each function with a decorator above Tocsin's, which runs bypass."""
     return list(dict.fromkeys(each.warning() for each in definitions if each.wrapper() is not None))
 
 
 def job_below(wrapper: object) -> Definition | None:
-    """The definition of the declared function that this object wraps, if it wraps one."""
+    """Returns the definition of the `@worker.job` function that `wrapper` wraps, or None."""
     found = (each for each in list(_definitions) if is_declared(each.returned))
     return next((each for each in found if each.wrapper() is wrapper), None)
 
 
 def _being_decorated(frame: FrameType) -> CodeType | None:
-    """The code of the function to which this frame is applying a decorator."""
+    """Returns the code of the function that this frame is decorating, or None."""
     line = frame.f_lineno or 0
     earlier = (
         each
@@ -119,7 +125,7 @@ def _being_decorated(frame: FrameType) -> CodeType | None:
 
 
 def _layers(function: object) -> Iterator[object]:
-    """The function, and those that it wraps."""
+    """Yields the function, and then each function that it wraps, by following `__wrapped__`."""
     for _ in range(_WRAPPERS_MAX):
         if function is None:
             return

@@ -59,9 +59,12 @@ __all__ = ["Retry", "Worker"]
 log = logging.getLogger("tocsin.worker")
 
 _HANDLER_NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
-GC_DEFAULT = (700, 10, 10)  # CPython's default garbage collection thresholds
-GC_ALLOCATIONS = 50_000  # net allocations between two collections during `Worker.run`
-GRACE = timedelta(seconds=10)  # from a stop request to SIGKILL, for handlers in processes
+GC_DEFAULT = (700, 10, 10)  # the default garbage collection thresholds up to Python 3.12
+# The garbage collector's threshold during `Worker.run`: it collects when allocations exceed
+# deallocations by this many objects.
+GC_ALLOCATIONS = 50_000
+# The default time that a handler's process has to stop before it gets SIGKILL.
+GRACE = timedelta(seconds=10)
 
 Executor = Literal["thread", "process"]
 _Function = Callable[..., Any]
@@ -84,17 +87,19 @@ class Worker(Application):
         endpoints, credentials: As for `Client`.
         app: The name of the application that owns the jobs declared with `job`. `sync` needs it.
             It must be unique in the cluster: 1 to 63 characters from `[A-Za-z0-9._-]`.
-        namespace: The namespace of declared jobs, and of names in their `after`, that have none.
-        tz: The IANA time zone of declared jobs that set none. A `Cron` object keeps its own.
+        namespace: The default namespace for declared jobs, and for the job names in their `after`
+            option.
+        tz: The IANA time zone of declared jobs that set none. A `Cron` object keeps its own zone.
         queue: The queue of declared jobs that set none.
-        job_defaults: Options of `job` for all declared jobs, such as `{"max_attempts": 5}`. A
-            job's own options replace them, and None drops one. Labels are combined.
+        job_defaults: Default options of the `job` decorator, such as `{"max_attempts": 5}`. A job's
+            own option replaces the default, and passing None removes the default. Labels from both
+            are combined.
         queues: The queues to take runs from. Default: `queue`, or else `default`.
         slots: The most attempts to run at once, 1 to 10,000.
         worker_id: The name shown in lists and attempts. Default: the host name and process ID.
         labels: Labels shown with the worker. `each_host` jobs select hosts by them.
-        host: Joins the roster of its queues under this name, and takes that host's runs of
-            `each_host` jobs. 1 to 128 characters from `[A-Za-z0-9._-]`.
+        host: The host name under which the worker joins the roster of its queues. It then takes
+            that host's runs of `each_host` jobs. 1 to 128 characters from `[A-Za-z0-9._-]`.
         capture_logging: Copy the `logging` records of handlers, and what they print, to their run
             logs.
         max_runs: Drain after starting this many attempts, at least 1.
@@ -162,7 +167,9 @@ class Worker(Application):
         self._handlers: dict[str, Handler] = {}
         self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._begun: LoopQueue[list[Attempt]] | None = None  # passes attempts to the async loop
+        # Carries the attempts of async handlers from the session's event loop to the handlers'
+        # loop.
+        self._begun: LoopQueue[list[Attempt]] | None = None
         self._services: WorkerServices | None = None
         self._clock = boottime
         self._environment = Environment()
@@ -195,7 +202,7 @@ class Worker(Application):
         Args:
             name: The handler's name, which can also be the first argument. Default: the function's
                 name.
-            options: The options of `add_handler`, which also lists the errors.
+            options: The options of `add_handler`. See that method for the errors too.
 
         Example:
             >>> @worker.handler("sync.v2", retry=Retry(give_up_on=(KeyError,)))
@@ -231,15 +238,16 @@ class Worker(Application):
 
         Args:
             name: The name that jobs use: 1 to 128 characters from `[A-Za-z0-9._:-]`.
-            raw: Call it as `function(context, payload)` with the payload's bytes. Bytes that it
-                returns become the result unchanged.
+            raw: Call the handler as `function(context, payload)` with the payload's bytes. Bytes
+                that it returns become the result unchanged.
             retry: Rules that make the job's retry policy stricter.
             timeout: The maximum duration of an attempt, if shorter than the job's.
             executor: `process` runs each attempt in a new process, which takes a few tenths of a
                 second to start. Use it for code that holds the GIL or may need to be killed. The
                 function must be at the top level of a module that is safe to import.
-            interrupt: When a threaded handler must stop, raise the exception inside it instead of
-                waiting for it to call `check`. Only Python code can be interrupted.
+            interrupt: When a threaded handler must stop, raise the stop exception, such as
+                `Cancelled`, in its thread instead of waiting for it to call `Context.check`. Only
+                Python code can be interrupted.
             grace: How long an attempt's process may take to stop before it is killed. After a lost
                 lease, it is killed immediately.
 
@@ -296,8 +304,9 @@ class Worker(Application):
         """A decorator that has `function(context, error)` called after each attempt's handler.
 
         `error` is the exception that ended the attempt, or None. These hooks run like those of
-        `before_attempt`, but in reverse order, and also after one of those has raised. If one
-        raises, the worker logs that and calls the others. The attempt's outcome does not change.
+        `before_attempt`, but in reverse order, and even if a `before_attempt` hook has raised. If
+        an `after_attempt` hook raises, the worker logs the exception and calls the remaining hooks.
+        The attempt's outcome does not change.
 
         Raises:
             TypeError: The function does not take two arguments.
@@ -334,15 +343,15 @@ class Worker(Application):
         After the first signal, it takes no more runs and waits for its attempts. A second signal
         stops them, and a third kills the process. Signals are handled only on the main thread.
 
-        It prints log records that the program has no handler for to stderr, from level INFO. It
-        also makes the garbage collector run less often, unless the program has changed the
-        thresholds. `serve` does neither.
+        Log records of level INFO and above are printed to stderr if the program has no log handler
+        for them. This method also makes the garbage collector run less often, unless the program
+        has changed its thresholds. `serve` does neither.
 
         Raises:
             ApiError: The cluster rejected the worker.
             RuntimeError: The worker has no handlers, or is already running.
-            SystemExit: The endpoints, credentials or `secrets_dir` are unusable. It prints the
-                error, and exits with code 2.
+            SystemExit: The endpoints, credentials or `secrets_dir` are unusable. The error is
+                printed, and the exit code is 2.
         """
         try:
             resolve(self.endpoints, self.credentials)
@@ -393,7 +402,7 @@ class Worker(Application):
             await logs.close(flush_s)
 
     def drain(self, reason: str = "drained") -> None:
-        """Stops taking runs. The worker returns once its attempts are reported. Thread-safe."""
+        """Stops taking runs. `run` or `serve` returns once attempts are reported. Thread-safe."""
         if self._session is not None:
             self._session.drain(reason)
 
@@ -409,7 +418,10 @@ class Worker(Application):
         environment: Environment | None = None,
         logs: Uploader | None = None,
     ) -> ShardSessions:
-        """Creates the sessions for the caller to run. Async handlers run on the calling loop."""
+        """Prepares the worker to serve, and returns its sessions for the caller to run.
+
+        Async handlers will run on the event loop that calls this method.
+        """
         if self._session is not None:
             raise RuntimeError("this worker is already running")
         if not self._handlers:
@@ -435,7 +447,8 @@ class Worker(Application):
         identity = self._identity()
         session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
-        # Passing lists is cheaper per run than passing each report separately.
+        # Each item of this queue is a list of reports, which is cheaper than queueing every report
+        # separately.
         ends: LoopQueue[list[Ended]] = LoopQueue(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
@@ -497,7 +510,7 @@ class Worker(Application):
         )
 
     def _session_main(self, session: ShardSessions, finished: asyncio.Future[None]) -> None:
-        """The session's thread: serves, then hands the outcome to the caller's loop."""
+        """Runs the sessions on this thread, then completes `finished` on that future's own loop."""
         error: BaseException | None = None
         try:
             asyncio.run(_quietly(session))
@@ -518,7 +531,10 @@ class Worker(Application):
     # Attempts
 
     def _start(self, assigned: Sequence[Assigned]) -> list[Attempt]:
-        """Starts attempts, on the session's loop. Each produces exactly one report."""
+        """Starts an attempt for each assigned run. Each attempt produces exactly one report.
+
+        The session calls this method on its own event loop.
+        """
         assert self._services is not None, "only a session starts attempts"
         assert self._begun is not None, "only a session starts attempts"
         services = self._services
@@ -558,7 +574,7 @@ def _raised_gc_threshold() -> Iterator[None]:
     """Raises the garbage collector's threshold, unless the program has changed it.
 
     Each run's objects live until its report is acknowledged. At the default threshold, the
-    collector would scan thousands of active runs repeatedly.
+    collector would repeatedly scan the objects of thousands of active runs.
     """
     before = gc.get_threshold()
     if before != GC_DEFAULT:
