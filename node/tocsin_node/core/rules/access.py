@@ -18,8 +18,8 @@ from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
 
 SESSION_MS = DAY_MS // 2
-SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
-RECORDS_MAX = 50_000  # a separate limit for principals, namespaces, tokens and bindings
+SESSIONS_PER_TOKEN_MAX = 100  # a login beyond this limit closes the token's oldest session
+RECORDS_MAX = 50_000  # the limit on each of: principals, namespaces, tokens and bindings
 # A binding gives roles to users of single sign-on. This limits the bindings that contain a
 # `{namespace}` pattern, because a sign-in may have to try each of them.
 PATTERNS_MAX = 100
@@ -118,7 +118,7 @@ def _policies_after(state: State, command: ApplyAccess) -> dict[str, NamespacePo
 
 
 def plan(state: State, command: ApplyAccess) -> list[Change]:
-    """What the command would change."""
+    """Lists the records that the command would add, change or remove, without changing any."""
     return [
         *_namespace_changes(state.access, command),
         *_principal_changes(state, command),
@@ -320,9 +320,10 @@ def close_session(state: State, command: CloseSession) -> Result:
 
 
 def suspend_tokens(state: State) -> None:
-    """Suspends stored tokens and ends all sessions, after a restore.
+    """Suspends all stored tokens and ends all sessions, after a restore from a backup.
 
-    Any token in the backup may have been revoked since the backup was taken.
+    The tokens cannot be trusted, because any of them may have been revoked since the backup was
+    taken.
     """
     tokens = state.access.tokens.items()
     state.access.tokens = {

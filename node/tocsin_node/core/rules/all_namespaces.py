@@ -1,8 +1,9 @@
-"""Keeps the events of a subscription to all namespaces away from every team.
+"""Ensures that only admins can see the events of a subscription to all namespaces.
 
-Such a subscription is in `ADMIN_NAMESPACE`, which it closes to everyone but admins. That namespace
-stays in the home shard, which copies the subscription to the others (see sharding/relay.py). No
-other namespace may use its queue, because that team's workers would receive its deliveries.
+Such a subscription is stored in `ADMIN_NAMESPACE`, and creating one closes that namespace to
+everyone but admins. The namespace stays in the home shard, which copies the subscription to the
+other shards (see sharding/relay.py). No other namespace may use the subscription's queue, because
+that namespace's workers would then receive the events of all namespaces.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ def reserved_queues(state: State) -> list[str]:
 
 
 def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Why a definition cannot be stored, if it or the one that it replaces watches everything."""
+    """Why a subscription to all namespaces cannot be created or updated; None if it can.
+
+    Returns None for any other job. An update cannot turn the all-namespaces setting off.
+    """
     access = state.access
     if not is_for_all(spec):
         if name not in access.all_watchers:
@@ -75,7 +79,10 @@ def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
 def grant_refusal(
     state: State, policies: Mapping[str, NamespacePolicy], records: Iterable[Principal | Binding]
 ) -> Rejected | None:
-    """Rejects a change to access that would open such a subscription to a team.
+    """Rejects an access change that would expose a subscription to all namespaces to non-admins.
+
+    A change would do so by granting the subscription's queue to another namespace, or by giving out
+    a role in `ADMIN_NAMESPACE`.
 
     Args:
         policies: every stored policy as it would be after the change.
@@ -97,7 +104,10 @@ def grant_refusal(
 
 
 def _queues(state: State, name: str) -> Iterator[tuple[str, str]]:
-    """Each queue on which a subscription's events can still be delivered, and how to free it."""
+    """Yields each queue on which a subscription's events can still be delivered.
+
+    Each queue comes with advice for users on how to make the subscription stop using it.
+    """
     current = state.jobs[name].template.queue
     yield current, "give the subscription another"
     runs = map(state.runs.__getitem__, state.runs_by_job.get(name, ()))

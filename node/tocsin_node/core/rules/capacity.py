@@ -148,9 +148,10 @@ def share(state: State, resource: Resource, namespace: str) -> Share:
 
 
 def holdings(state: State, resource: Resource) -> Mapping[str, int]:
-    """A live view of a resource's usage by namespace. It may list namespaces that use nothing.
+    """Returns a live view of a resource's usage by namespace.
 
-    Request ids and access log events that belong to no namespace have the key "" or `@principal`.
+    The view may list namespaces that use nothing. Request ids and access log events that belong to
+    no namespace are counted under the key "" or `@principal`.
     """
     return _METERS[resource].held(state)
 
@@ -169,7 +170,7 @@ def reserved(state: State, resource: Resource) -> int:
 
 
 def quota(state: State, resource: Resource, namespace: str) -> int:
-    """A namespace's quota for a resource, replicated or not; 0 means none."""
+    """A namespace's quota for any resource in `shares.RESOURCES`; 0 means no quota."""
     policy = state.access.namespaces.get(namespace)
     own: int = getattr(policy, resource.quota) if policy is not None and resource.quota else 0
     if resource is not shares.JOBS:
@@ -210,19 +211,20 @@ def room_for_children(state: State, namespace: str) -> int:
 
 
 def counted_pending(state: State) -> int:
-    """The number of pending runs that count toward `shares.ceiling`, where all firing stops.
+    """The number of pending runs that count toward the ceiling, at which no job fires.
 
-    Runs that `after` creates are never refused, so one namespace alone can exceed the cluster's
-    limit. Its runs beyond the limit are not counted, so that other namespaces can still use the
-    room between the limit and the ceiling. `upstream_refusal` keeps that excess from growing.
+    The ceiling is 125 % of the cluster's limit on pending runs. Runs that a job's `after` setting
+    creates are never refused, so one namespace alone can exceed the limit. Its runs beyond the
+    limit are not counted, so that other namespaces can still use the room between the limit and the
+    ceiling. `upstream_refusal` keeps that excess from growing.
     """
     limit, total = state.limits.pending_runs, len(state.waiting)
     if total < shares.ceiling(limit) or state.schema < 6:
         return total
     held = holdings(state, shares.PENDING_RUNS)
     # Finding the namespace with the most pending runs scans all namespaces, so cache the answer by
-    # log index. Read requests also fill this cache. That cannot make replicas differ, because a
-    # read sees only an index whose entry has already been applied.
+    # log index. Read requests also fill this cache, on only some replicas. The replicas still
+    # agree, because a read caches a value only for a log entry that is already fully applied.
     if state.usage.most_pending[0] != state.index:
         state.usage.most_pending = state.index, shares.largest(held)
     return total - max(0, held[state.usage.most_pending[1]] - limit)
@@ -297,8 +299,8 @@ def firing_room(state: State) -> int:
 def must_coalesce(state: State, namespace: str) -> bool:
     """Whether a namespace's new occurrences must be merged into runs that already wait.
 
-    That is so when the limit on pending runs is reached, and the namespace has a large share of
-    them (`shares.is_large`) or has used up its quota. Its jobs still fire on time.
+    They must when the cluster's limit on pending runs is reached, and the namespace uses at least a
+    tenth of that limit or has used up its quota. The namespace's jobs still fire on time.
     """
     if len(state.waiting) < state.limits.pending_runs or state.schema < 6:
         return False
@@ -315,9 +317,9 @@ def is_near_ceiling(state: State) -> bool:
 def upstream_refusal(state: State, job: str) -> Rejected | None:
     """Rejects a new run of a job if it could add to a backlog of the jobs that run `after` it.
 
-    Runs that `after` creates are never refused by the limit on pending runs. Without this check
-    they could reach `shares.ceiling`, which stops firing for every namespace. Callers check this
-    only if `is_near_ceiling`.
+    Runs that `after` creates are never refused by the limit on pending runs. Without this check,
+    pending runs could reach 125 % of that limit (`shares.ceiling`), where firing stops for every
+    namespace. Call this only if `is_near_ceiling` is true.
     """
     if job not in state.dependants:
         return None
@@ -332,10 +334,10 @@ def upstream_refusal(state: State, job: str) -> Rejected | None:
 
 
 def _feeds_backlog(state: State, job: str) -> bool:
-    """Whether any job that runs after `job`, directly or not, is part of a backlog.
+    """Whether any job that runs after `job`, directly or indirectly, has a backlog.
 
-    That is a job with unfinished runs whose namespace uses a large share of the limit on pending
-    runs (`shares.is_large`).
+    A job has a backlog if it has unfinished runs, and its namespace uses at least a tenth of the
+    cluster's limit on pending runs.
     """
     limit, held = state.limits.pending_runs, holdings(state, shares.PENDING_RUNS)
     seen, queue = {job}, [job]
@@ -394,9 +396,9 @@ def firing_note(state: State, job: Job) -> str:
 
 
 def alarms(state: State) -> Iterator[str]:
-    """Yields an alarm for each full resource that refuses additions.
+    """Yields an alarm for each resource that is full and therefore refuses additions.
 
-    Resources that evict old items raise none, because being full is normal for them.
+    A resource that makes room by evicting old items raises no alarm, because it is normally full.
     """
     for resource, meter in _METERS.items():
         is_full = shares.is_full(resource, limit=meter.limit(state), total=meter.total(state))
@@ -412,7 +414,8 @@ def follower_alarms(
 ) -> Iterator[str]:
     """Yields an alarm for each job or namespace at its limit of dependants or subscriptions.
 
-    There is an alarm only if some other namespace has the largest number of them.
+    There is no alarm if the largest share of those dependants or subscriptions belongs to the
+    namespace that they depend on or watch.
 
     Args:
         followers: `State.dependants` or `State.subscriptions`.

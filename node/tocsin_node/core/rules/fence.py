@@ -46,7 +46,7 @@ def advance(state: State, command: AdvanceFence) -> Result:
 
 
 def refusal(state: State, command: AdvanceFence) -> Rejected | None:
-    """Why this token cannot advance a fence. It does not check the limit on fences."""
+    """Why the command cannot advance its fence, or None. The limit on fences is not checked."""
     if (refused := fence_ties.advance_refusal(state, command)) is not None:
         return refused
     run = state.runs.get(command.run)

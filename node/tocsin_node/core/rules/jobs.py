@@ -57,10 +57,12 @@ from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-CREATED, CHANGED, UNCHANGED = "+", "~", "="  # outcomes of a job in a batch
+CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what an `ApplyJobs` batch did with a job
 CREATED_PAUSED = "created paused"  # the pause note of a job with `start_paused`
 DELETED = "its job was deleted"
-DELETED_RUNS_MAX = 100  # runs that the deletion itself cancels; the leader cancels the rest
+# The most runs that the command which deletes a job cancels. The leader cancels any further runs
+# with later commands.
+DELETED_RUNS_MAX = 100
 
 
 def create_job(state: State, command: CreateJob) -> Result:
@@ -71,8 +73,8 @@ def create_job(state: State, command: CreateJob) -> Result:
     if (refused := cannot_create(state, command)) is not None:
         return refused
     if command.name in state.changed_jobs:
-        # This log entry has just deleted a job of this name. A uid is a log index, so the new job
-        # could get the same uid as the deleted one.
+        # This log entry has just deleted a job of this name. A job's uid is the log index of its
+        # creation, so the new job could get the same uid as the deleted one.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
     plan = state.interner.plan(command.plan)
     job = Job(
@@ -154,8 +156,8 @@ def update_job(state: State, command: UpdateJob) -> Result:
         return refused
     if (refused := zones.refusal(state, command.spec)) is not None:
         return refused
-    # A payload that grows is charged in full, not by the difference, because the job's old version
-    # and its payload are still stored.
+    # A payload that grows counts toward the limit on payloads with its full size, not only its
+    # growth, because the job's old version and its payload are still stored.
     added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
     if state.schema >= 6 and added_bytes <= len(job.payload):
         added_bytes = 0
@@ -170,10 +172,11 @@ def update_job(state: State, command: UpdateJob) -> Result:
 
 
 def apply_jobs(state: State, command: ApplyJobs) -> Result:
-    """Applies each item independently, and stores one request record with all the outcomes.
+    """Creates or updates each job of a batch independently, and returns a result for each.
 
-    Returns one result for each item. An item that is a string is an outcome that the leader has
-    already decided, and is returned as it is. A repeated request returns the text from `outcomes`.
+    An item that is a string is an outcome that the leader has already decided, and is returned as
+    it is. All the outcomes are stored under one request id, as the text that `outcomes` builds. A
+    repeated request returns that text.
     """
     if (known := known_batch(state, command.request)) is not None:
         return known
@@ -302,7 +305,7 @@ def resume_job(state: State, command: ResumeJob) -> Result:
 
 
 def replan_job(state: State, command: ReplanJob) -> Result:
-    """Applies a calendar change to one job; see bulk.py."""
+    """Plans one job's schedule again, as a step of applying a calendar change (see bulk.py)."""
     job = state.job(command.name)
     if job is None:
         return checks.no_job(command.name)
@@ -332,7 +335,7 @@ def replan_job(state: State, command: ReplanJob) -> Result:
 
 
 def replan_zones(state: State, command: ReplanZones) -> Result:
-    """Applies a tzdata update to one job, without deciding any time; see zones.py."""
+    """Switches one job to updated time zone rules (see zones.py). No occurrence is fired."""
     job = state.job(command.name)
     if job is None:
         return checks.no_job(command.name)

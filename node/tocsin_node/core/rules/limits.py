@@ -1,10 +1,11 @@
 """Concurrency and rate limits of queues, namespaces, jobs and concurrency keys.
 
-Each of those four is a "scope". A "gate" is the stored settings of a queue or namespace. Limits are
-checked when a grant is applied from the log, so they are exact across leader changes.
+Anything that can have such a limit is a "scope". A "gate" is the stored limits and pause of a queue
+or namespace. Limits are checked when a grant is applied from the log, so they are exact across
+leader changes.
 
-Rates are integer token buckets that fill with cluster time, so replicas agree: each millisecond
-adds `rate_runs` units, and a grant takes `rate_interval_ms` units.
+Rate limits are token buckets that use integers and fill with cluster time, so that replicas agree.
+Each millisecond adds `rate_runs` units to a bucket, and a grant takes `rate_interval_ms` units.
 """
 
 from __future__ import annotations
@@ -40,16 +41,18 @@ Applicable = tuple[tuple[LeaseCounter | RunIndex, int], ...]
 
 
 def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
-    """The scopes whose limits must be checked or charged when a run is granted.
+    """Returns the counter and limit of each scope that must be checked to grant a run.
 
-    For most runs there are none. A queue or namespace is left out if it is not paused, has no rate
-    limit, and has room for at least two more runs.
+    A scope is the run's queue, namespace, job or concurrency key. For most runs the result is
+    empty. A queue or namespace is left out if it is not paused, has no rate limit, and has room for
+    at least two more runs.
     """
     spec = run.template
     found: Applicable = ()
     # Grants in one log entry share a fencing token, so a scope with a concurrency limit of one gets
-    # only one grant per entry (see `spend`). If this entry has made such a grant, include every
-    # scope, because a later command of the entry may have removed that limit.
+    # only one grant per entry (see `spend`). If this entry has already made such a grant, include
+    # even the scopes that have no limit. The limit of one may have been removed since that grant,
+    # and a second grant in the scope must still be refused.
     exclusive = state.alone_index == state.index
     if state.gates or exclusive:
         for counter in state.queue_leases.peek(spec.queue), own.namespace:
@@ -127,10 +130,10 @@ def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
 
 
 def spend(state: State, scopes: Applicable) -> Rejected | None:
-    """Charges a grant to its scopes' rates, or rejects it to keep fencing tokens distinct.
+    """Charges a grant to the rate limits in `scopes`, and returns None if it is allowed.
 
-    Grants in one entry share a token, so a scope with a concurrency limit of one allows only one
-    grant per entry.
+    The grant is rejected if a scope with a concurrency limit of one already had a grant in this log
+    entry. Both grants would otherwise have the same fencing token.
     """
     index = state.index
     for counter, most in scopes:
@@ -170,7 +173,7 @@ def shut_words(gate: ScopeLimits) -> str:
 
 
 def _shut(gate: ScopeLimits, now_ms: int) -> str:
-    """Why a pause or a rate admits no grant now; "" if they admit one."""
+    """Explains why a pause or a rate limit forbids a grant now; "" if neither does."""
     if gate.paused:
         return shut_words(gate)
     if gate.rate_runs and level(gate, now_ms) < gate.rate_interval_ms:
@@ -204,7 +207,11 @@ def set_gate(state: State, command: SetGate) -> Result:
 
 
 def put_settings(state: State, gate: ScopeLimits) -> ScopeLimits:
-    """Stores a gate. Its token bucket is not refilled, so that an edit allows no extra burst."""
+    """Stores and returns the limits of a queue or namespace.
+
+    The token bucket of an existing rate limit is not refilled, so that an edit allows no extra
+    burst.
+    """
     old = state.gates.get((gate.kind, gate.name))
     full = left = gate.burst * gate.rate_interval_ms
     if old is not None and old.rate_runs:

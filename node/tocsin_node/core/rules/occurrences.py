@@ -51,9 +51,10 @@ QUEUE_ALL_MAX = 100
 class _Prepared(msgspec.Struct, gc=False):
     """Values computed once from a `Decision`, and reused for every job that it applies to."""
 
-    # The original decision, if it has earlier times to record as MISSED or SKIPPED; else None.
+    # The original decision, if it lists times before its occurrence that must be recorded as MISSED
+    # or SKIPPED; otherwise None.
     passed: Decision | None
-    decision: Decision  # the decision with any such missed or skipped times removed
+    decision: Decision  # the decision without its MISSED or SKIPPED earlier times
     suffix: str = ""  # appended to the job's name to form the run's name
     # The new run's origin and initial progress; None if the decision has no occurrence.
     begins: tuple[Origin, RunProgress] | None = None
@@ -71,8 +72,8 @@ def fire(state: State, command: Fire) -> Result:
 def fire_all(state: State, group: Fires) -> list[Result]:
     """Fires several jobs that have the same due times, in order, and returns a result for each."""
     plan, now_ms, jobs = group.plan, state.time_ms, state.jobs
-    # Reject a command that decides any future time. Skipped times have no due time to check, so
-    # check the new mark as well.
+    # Reject a command that decides any future time. Checking due times is not enough, because
+    # skipped times have none, so check the job's new mark as well.
     early = plan.mark_time_ms > now_ms
     prepared: list[_Prepared] = []
     for decision in group.decisions:
@@ -240,7 +241,8 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
         )
     policy, queued = job.template.overlap, own.queued(state.time_ms)
     if job.template.is_each_host:
-        # Parents always queue. The job's overlap policy applies to their children on each host.
+        # For an `each_host` job, the parent runs always use `queue_all`. The job's own overlap
+        # policy applies to their children on each host.
         policy = Overlap.QUEUE_ALL
     if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
@@ -275,10 +277,10 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
 
 
 def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
-    """The newest waiting run that can cover a further occurrence of its job.
+    """Returns the name of the newest waiting run that can cover another occurrence, or None.
 
-    It is never a triggered run, one that a worker was ever granted, or one whose definition differs
-    from the job's current one according to `same_execution`.
+    A run cannot cover one if it was triggered, was ever granted to a worker, or has a definition
+    that differs from the job's current one according to `same_execution`.
 
     Args:
         most: look only at this many of the newest runs.
@@ -326,12 +328,12 @@ def _record_behind(
 ) -> None:
     """Records in the ledger the times that precede a decision's occurrence.
 
-    Times that a calendar excludes are recorded as such, and the others with the given outcome. If
-    the job has `finish_within`, times that will not run are also passed to `overdue.skipped`.
+    Times that a calendar excludes are recorded as SKIPPED, and all other times with `outcome`. If
+    the job has `finish_within`, the oldest time that will not run is passed to `overdue.skipped`.
     """
     if job.template.finish_within_ms and reason:
-        # Find the oldest time that will not run. That can be the occurrence itself, except for the
-        # outcome MISSED, which applies only to the earlier times.
+        # Find the oldest time that will not run. With no earlier times, that is the decision's own
+        # occurrence, unless the outcome is MISSED, which never applies to the occurrence.
         own_ms = 0 if outcome is Outcome.MISSED else decision.occurrence_ms or 0
         if first_ms := _covers_from_ms(decision, own_ms):
             overdue.skipped(state, job, first_ms, reason)

@@ -5,7 +5,8 @@ have one record per job, for the job's oldest skipped occurrence. Occurrences th
 that record exists get no event of their own. The leader proposes `RaiseOverdue` when a record's
 time has passed.
 
-From schema 7, the backlog of a pause raises one event; see `_is_reported`.
+From schema 7, all the runs of a job that a pause delayed raise only one event between them; see
+`_is_reported`.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _SKIPPED_BY = {
     "deadline": "its start deadline passed",
 }
 _WATCHED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.TRIGGER, Cause.AFTER})
-_SEARCHED_MAX = 1_000  # how many of a job's oldest unfinished runs are searched for a late one
+_SEARCHED_MAX = 1_000  # how many of a job's oldest unfinished runs `_unfinished` looks at
 
 
 def watch(state: State, run: Run) -> None:
@@ -44,7 +45,11 @@ def watch(state: State, run: Run) -> None:
 
 
 def _deadline(run: Run, resumed_ms: int) -> FinishDeadline:
-    """An occurrence that came due while its job was paused counts from the resume."""
+    """Returns a run's `finish_within` deadline.
+
+    The allowed time counts from the run's oldest nominal time, or from its due time if it has none.
+    If the job was resumed later than that, at `resumed_ms`, it counts from the resume instead.
+    """
     from_ms = run.due_time_ms if run.covers_from_ms is None else run.covers_from_ms
     until_ms = max(from_ms, resumed_ms) + run.template.finish_within_ms
     return FinishDeadline(run.name, run.job, from_ms, until_ms)
@@ -64,7 +69,10 @@ def skipped(state: State, job: Job, from_ms: int, reason: str) -> None:
 
 
 def lapsed(state: State, run: Run, reason: str) -> None:
-    """Treats a run that missed its start deadline as skipped, so that it still becomes overdue."""
+    """Replaces the finish deadline of a run that missed its start deadline.
+
+    The run is treated as a skipped occurrence, so that an `overdue` event is still raised for it.
+    """
     if (deadline := state.deadlines.pop(run.name, None)) is not None:
         skipped(state, state.jobs[run.job], deadline.from_ms, reason)
 
@@ -77,7 +85,10 @@ def run_ended(state: State, run: Run) -> None:
 
 
 def raise_overdue(state: State, command: RaiseOverdue) -> Result:
-    """Raises an `overdue` event. Returns its message, or None if it no longer applies."""
+    """Raises the `overdue` event for a deadline that has passed.
+
+    The result holds the event's message, or None if the event is no longer needed.
+    """
     deadline = state.deadlines.get(command.name)
     if deadline is None:
         return Applied(repeated=True)
@@ -104,9 +115,11 @@ def _raise(state: State, deadline: FinishDeadline) -> str | None:
 
 
 def _is_reported(state: State, job: Job, deadline: FinishDeadline) -> bool:
-    """Whether another overdue run, which a pause delayed, reports the job's backlog.
+    """Whether to omit an `overdue` event because another run reports the same delay.
 
-    A run that ends late also leaves the event to one whose deadline is about to be raised.
+    That other run is an unfinished run of the job that was created before the job's last pause
+    ended, and whose own event has been raised. If `deadline` belongs to a run that has ended, it is
+    enough that the other run's deadline has passed, as its event will follow.
     """
     if not (resumed_ms := silence.resume_time_ms(state, job)):
         return False
@@ -122,12 +135,12 @@ def _is_reported(state: State, job: Job, deadline: FinishDeadline) -> bool:
 
 
 def oldest_late(state: State, job: Job) -> Run | None:
-    """The job's oldest unfinished run whose deadline has been raised."""
+    """The job's oldest unfinished run that has already been found overdue, if any."""
     return next((run for run in _unfinished(state, job) if run.name not in state.deadlines), None)
 
 
 def _unfinished(state: State, job: Job) -> Iterator[Run]:
-    """The unfinished runs that have or had a deadline, oldest first."""
+    """Yields the job's unfinished runs to which `finish_within` applies, oldest first."""
     if (own := state.run_indexes.get(job.name)) is None or not job.template.finish_within_ms:
         return
     for name in islice(own.runs, len(own.done) + len(own.failed) + _SEARCHED_MAX):
@@ -138,7 +151,7 @@ def _unfinished(state: State, job: Job) -> Iterator[Run]:
 
 
 def event_of(state: State, job: Job, run: Run) -> Event:
-    """A new event for a run that `oldest_late` found."""
+    """Builds an `overdue` event for an unfinished run that is past its finish deadline."""
     times = state.pause_times.get(job.name)
     resumed_ms = 0 if times is None else min(times.resume_time_ms, run.create_time_ms)
     return _event(state, job, _deadline(run, resumed_ms))

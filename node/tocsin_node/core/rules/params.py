@@ -38,7 +38,9 @@ def fits(run: Run, spec: JobSpec) -> bool:
     for param in spec.params:
         if param.today_zone is not None and param.name not in values:
             if param.name not in declared and param.name in arguments:
-                return False  # the run's day would override the trigger's argument
+                # The new parameter defaults to the run's date, which would override the argument of
+                # the same name that the trigger gave.
+                return False
             continue
         text = _text(values[param.name]) if param.name in values else param.default
         if text is None or (value := allowed(param, text)) is None:
@@ -56,7 +58,10 @@ def required(spec: JobSpec) -> str:
 
 
 def _seems_renamed(old: Sequence[Param], new: Sequence[Param], values: dict[str, object]) -> bool:
-    """Whether a parameter that the trigger set is gone, and a new one has its type and default."""
+    """Whether an edit seems to have renamed a parameter that the trigger set.
+
+    It seems so if that parameter is gone, and a new parameter has the same type and default.
+    """
     kept = {param.name for param in old} & {param.name for param in new}
     added = {(param.type, param.default) for param in new if param.name not in kept}
     return any(
@@ -119,8 +124,8 @@ def _arguments(run: Run) -> dict[str, object]:
 def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
     """Returns a run's origin with its arguments updated from definition `old` to `new`.
 
-    Arguments that the trigger gave are kept, and the others come from `new`. An argument of `old`
-    that the trigger left out of its payload stays out.
+    Arguments that the trigger gave are kept, and all other arguments come from `new`. If the
+    trigger's payload omitted an argument that `old` has, that argument is still omitted.
     """
     origin = run.origin
     if origin.payload is None or old.payload == new.payload:

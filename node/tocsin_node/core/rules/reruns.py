@@ -31,7 +31,8 @@ from tocsin_node.core.rules import capacity, checks, needs, params
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-KEPT_PER_NAMESPACE = 20  # `Rerun` records to keep for backfills that have created all their runs
+# How many `Rerun` records a namespace keeps for backfills that have created all their runs.
+KEPT_PER_NAMESPACE = 20
 
 
 def begin(
@@ -51,7 +52,7 @@ def begin(
 
 
 def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int) -> Run:
-    """Returns a new run for one occurrence. A request id, if given, is added to its name."""
+    """Returns a new backfill run for one occurrence. `request`, if set, is added to its name."""
     origin = Origin(
         Cause.BACKFILL,
         nominal_time_ms=time_ms,
@@ -80,7 +81,10 @@ def downstream_runs(state: State, change: int) -> list[str]:
 
 
 def remaining(state: State, change: int) -> list[RerunJob]:
-    """The downstream jobs that still exist and have runs to create."""
+    """Returns the `RerunJob` of each job for which backfill `change` has yet to create runs.
+
+    Deleted jobs are left out. So is the backfilled job itself, unless the backfill is a repair.
+    """
     rerun = state.reruns.get(change)
     return [
         part
@@ -131,8 +135,9 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
 def reuse(state: State, change: int, run: Run) -> None:
     """Makes an existing run count as part of backfill `change`.
 
-    An earlier backfill with the same request id created the run, so this one cannot create a run of
-    that name. Without this, its downstream runs would wait forever.
+    An earlier backfill with the same request id created the run, so backfill `change` cannot create
+    another run of that name. If the existing run did not count, the backfill's runs that need it
+    would wait forever.
     """
     if state.schema < 7 or change not in state.reruns:
         return
@@ -148,7 +153,7 @@ def active_repairs(state: State) -> list[Rerun]:
 
 
 def queued(state: State, job: Job) -> list[RerunJob]:
-    """A job's part in each active repair that has yet to start some of its times."""
+    """Returns the job's `RerunJob` from each active repair that has times of it left to start."""
     parts = (repair.of_job(job.name) for repair in active_repairs(state))
     return [part for part in parts if part and part.uid == job.uid and part.created < part.count]
 
@@ -156,7 +161,10 @@ def queued(state: State, job: Job) -> list[RerunJob]:
 def times_of(
     state: State, part: RerunJob, run: Run, first_ms: int = 0, last_ms: int = 2**53
 ) -> list[int]:
-    """The times of a part, between two instants, that a scheduled run has or covers."""
+    """Returns the nominal times in `part` that `run` was created for or covers.
+
+    Only times from `first_ms` to `last_ms`, inclusive, are returned.
+    """
     first_ms, last_ms = max(first_ms, run.covers_from_ms or 0), min(last_ms, run.covers_to_ms or 0)
     if first_ms > last_ms:
         return []
@@ -170,9 +178,11 @@ def times_of(
 
 
 def run_ended(state: State, run: Run) -> None:
-    """Records the result of a backfill's run, or of a run that was retried by hand.
+    """Records in `Rerun` records the result of a backfill's run or a manually retried run.
 
-    A repair runs times that earlier records list too, and the runs of those may wait for them.
+    The result goes into the record of the run's own backfill, and into each repair that lists one
+    of the run's times. If the run repairs a time that a backfill's record also lists, that record
+    gets the result too, because the backfill's downstream runs may be waiting for that time.
     """
     own = state.reruns.get(run.origin.rerun)
     if own is not None and not own.is_repair:
@@ -191,7 +201,7 @@ def run_ended(state: State, run: Run) -> None:
                 and run.last_token < rerun.id
                 and part.is_stale(time_ms)
             ):
-                continue  # It started before the repair, so it read the old inputs.
+                continue  # the run started before the repair, so it read the old inputs
             was_pending = part.between(time_ms - 1, time_ms)[time_ms] is RunState.PENDING
             if rerun.is_repair if was_pending else run.state is not RunState.CANCELLED:
                 part = part.with_state(time_ms, run.state)

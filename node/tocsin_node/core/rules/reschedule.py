@@ -13,7 +13,7 @@ from tocsin_node.core.store.state import State
 
 
 def reschedule_run(state: State, command: RescheduleRun) -> Result:
-    """Sets a run's due time, and returns the run. Its deadlines count from the new time."""
+    """Sets a run's due time, and returns the run. Its deadlines count from the new due time."""
     key = command.request
     if (known := checks.known_request(state, key, state.runs, command.name)) is not None:
         return known

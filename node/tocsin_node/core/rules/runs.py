@@ -162,16 +162,17 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
 def _leased(
     state: State, group: Grants, run: Run, first_attempts: dict[tuple[int, int], RunProgress]
 ) -> RunProgress:
-    """Returns a run's `stage` as it is after a grant.
+    """Returns a run's `stage` (its `RunProgress`) as it is after a grant.
 
-    Runs that have not changed since their creation can share the result, and `first_attempts`
-    caches it for them.
+    Runs that have not changed since their creation can share one such object. `first_attempts`
+    caches those shared objects.
     """
     before, duration_ms = run.stage, run.template.lease_duration_ms
     is_new = before.revision == run.origin.create_index and not (
         before.last_token or before.hand_retry_count or before.refused_count
     )
-    # For such unchanged runs, the result depends only on these two values.
+    # For a run that has not changed since its creation, the new stage depends only on these two
+    # values.
     key = before.ready_time_ms, duration_ms
     after = first_attempts.get(key) if is_new else None
     if after is None:
@@ -213,7 +214,10 @@ def complete(state: State, command: Complete) -> Result:
 
 
 def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
-    """Records successes in order. Runs that shared one `stage` object share the new one too."""
+    """Records successful attempts in order, and returns a result for each.
+
+    Runs that shared one `stage` object before their success also share the updated object.
+    """
     results: list[Result] = []
     runs, changed_runs, previous = state.runs, state.changed_runs, None
     # Maps `id(old stage)` to (new stage, old stage). Keeping a reference to the old stage stops
@@ -285,7 +289,10 @@ def expire(state: State, command: Expire) -> Result:
 
 
 def end_lease(state: State, run: Run, why: str = "") -> Run:
-    """Ends a lease without a report, which uses up the attempt. Returns the run."""
+    """Ends a lease without a report from its worker, and returns the updated run.
+
+    The attempt is recorded as expired, and counts toward `max_attempts`.
+    """
     ended = leases.end_attempt(
         run,
         AttemptOutcome.LEASE_EXPIRED,
@@ -337,10 +344,11 @@ def fail_unmet(state: State, command: FailUnmet) -> Result:
 
 
 def _close_ranges(state: State, run: Run) -> None:
-    """Removes a run's name from its RUN range in the ledger, so that the range can be merged.
+    """Removes a run's name from the ledger range that records its nominal time.
 
-    The name is there so that `lapse` can change the range to SKIPPED. Call this when the run can no
-    longer miss its start deadline.
+    A run with a start deadline is named in that range so that `lapse` can change the outcome from
+    RUN to SKIPPED. The name also keeps the range from being merged with its neighbours. Call this
+    when the run can no longer miss its start deadline.
     """
     awaits = run.awaits_needs and run.template.start_deadline_ms is not None
     if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
@@ -425,13 +433,17 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
 
 
 def _refusals_text(refusals: Sequence[Reason | None]) -> str:
-    """Run-length encodes the outcomes of a request, as in `3+ 1RUN_NOT_FOUND`."""
+    """Run-length encodes the outcome of a request for each of its runs.
+
+    For example, `3+ 1RUN_NOT_FOUND` means that three runs were accepted and the fourth was not
+    found.
+    """
     marks = ["+" if reason is None else str(reason) for reason in refusals]
     return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
 
 
 def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
-    """The original result of a repeated request about several runs."""
+    """For a repeated request to cancel or retry runs, returns the result that it first had."""
     if isinstance(known, Rejected):
         return known
     return Applied(read_refusals(state.requests[state.requests.id_of(key)].subject), repeated=True)
@@ -522,9 +534,10 @@ def cannot_retry(
 
 
 def cannot_change_definition(state: State, run: Run) -> Reason | None:
-    """Why a run cannot take its job's current definition; None if it can.
+    """Why a run cannot switch to its job's current definition; None if it can.
 
-    A run that is partial, or was already divided into children, must keep the same parts.
+    If the run already has children, or was triggered for only some parts or hosts, the current
+    definition must have the same parts, or select the same hosts.
     """
     spec = state.jobs[run.job].template
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
@@ -540,7 +553,7 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
 
 
 def _current_origin(state: State, run: Run) -> Origin:
-    """A run's origin under its job's current definition."""
+    """Returns a run's `origin` with its arguments updated to the job's current definition."""
     job = state.jobs[run.job]
     if state.schema < 7 or run.payload is None or run.version == job.version:
         return run.origin
@@ -553,7 +566,10 @@ def _has_room(state: State, run: Run) -> bool:
 
 
 def _retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
-    """Retries a run by hand. It waits for its needs again, unless they are to be ignored."""
+    """Retries a run at a user's request.
+
+    The run waits for its `needs` again, unless the command has `ignore_needs`.
+    """
     if checks.ended(run):
         requeue(
             state, changed(run, released_to_ms=0), current_definition=command.current_definition
@@ -581,8 +597,8 @@ def restart(state: State, run: Run) -> None:
     """Retries a waiting run with its job's current definition, without ending it first."""
     _close_ranges(state, run)
     requeue(state, run, current_definition=True)
-    # The run was PENDING and still is, so `put_run` did not update the indexes. Do that here, as
-    # its queue may have changed.
+    # The run was PENDING and still is, so `put_run` did not update the indexes of pending runs.
+    # Update them here, because the run's queue may have changed.
     if run.state is RunState.PENDING:
         own = state.index_for(run)
         LEAVE[run.state](state, own, run)
@@ -617,8 +633,9 @@ def cancel(state: State, run: Run, reason: str) -> None:
     _close_ranges(state, run)
     run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
     if run.state is RunState.LEASED and run.stage.family is not None:
-        # The children are cancelled afterwards, in batches (see parents.py).
-        # A stop has passed over the running ones, so start again from the first.
+        # This is a started parent, whose children are cancelled afterwards, in batches (see
+        # parents.py). Reset `swept`, the index of the next child to cancel, because
+        # `stop_on_failure` may have advanced it past children that were still running.
         run = children.with_family(state, run, replace(run.stage.family, swept=0))
     elif run.lease is None:
         run = leases.finish(
@@ -651,7 +668,8 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         for parent in children.counted(state, run):
             settle(state, parent)
         return
-    # A partial run reports its failure like any other, but its success shows nothing about the job.
+    # A partial run executes only some of the job's parts or hosts. Its failure counts as a failure
+    # of the job, but its success does not count as a success of the job.
     counts = not run.origin.only or run.stage.state is _FAILED
     has_streak = counts and (state.streaks or run.stage.state is _FAILED)
     streak = _count_streak(state, run) if has_streak else 0
@@ -690,7 +708,10 @@ def _count_streak(state: State, run: Run) -> int:
 
 
 def history_step(state: State, job: str) -> list[str]:
-    """The oldest runs of a deleted job, up to `HISTORY_STEP`; before schema 5, all of them."""
+    """Returns the next runs to remove from a deleted job's history, oldest first.
+
+    There are at most `HISTORY_STEP` of them. Before schema 5, all the job's runs are returned.
+    """
     most = HISTORY_STEP if state.schema >= 5 else None
     return list(itertools.islice(state.runs_by_job.get(job, ()), most))
 

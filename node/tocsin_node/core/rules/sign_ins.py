@@ -18,7 +18,8 @@ from tocsin_node.core.rules.access import SESSION_MS, SESSIONS_PER_TOKEN_MAX
 from tocsin_node.core.store import sign_ins as stored
 from tocsin_node.core.store.state import State
 
-SWEPT_PER_SIGN_IN = 50  # each sign-in checks this many of the oldest sessions, and drops ended ones
+# Each sign-in checks this many of the oldest sessions, and deletes those that have ended.
+SWEPT_PER_SIGN_IN = 50
 
 
 def sign_in(state: State, command: SignIn) -> Result:

@@ -16,18 +16,22 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 EVENTS_MAX = 100  # the most events that one summary holds
-# Once a subscription has more than `FULL_SUMMARIES_MAX` unfinished runs, a summary holds at most
-# `EVENTS_MAX_BEHIND` events. That bounds the memory used while its receiver is down.
+# Once a subscription has more than `FULL_SUMMARIES_MAX` unfinished runs, one run holds at most
+# `EVENTS_MAX_BEHIND` events. That bounds the memory used while its notifications cannot be
+# delivered.
 FULL_SUMMARIES_MAX = 100
 EVENTS_MAX_BEHIND = 10
 ERROR_CHARS_MAX = 200  # the longest error message kept for each event in a summary
-# How many of a subscription's newest runs `_newest` searches for one with an event. Runs that were
-# triggered to test the subscription have none.
+# How many of a subscription's newest runs `_newest` searches for a run that has an event. A run
+# that a user triggered to test the subscription has no event.
 _SEARCHED_MAX = 10
 
 
 def join(state: State, subscription: Job, event: Event) -> bool:
-    """Adds an event to a waiting run, if there is one with room."""
+    """Adds an event to the subscription's newest run, and returns whether that was possible.
+
+    The run must have room, use the subscription's current definition, and never have been granted.
+    """
     run = _newest(state, subscription)
     if run is None or run.event is None or run.version != subscription.version:
         return False
@@ -51,8 +55,8 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     run = _newest(state, subscription)
     if run is None:
         return state.time_ms
-    # The newest summary could not take the event, but is not due yet. Make the new one due at the
-    # same time, and at most one interval from now.
+    # If the subscription's newest run could not take the event but is not due yet, make the new run
+    # due at the same time, or one interval from now if that is sooner.
     if run.due_time_ms > state.time_ms:
         return min(run.due_time_ms, state.time_ms + interval_ms)
     return max(state.time_ms, run.due_time_ms + interval_ms)

@@ -1,7 +1,8 @@
 """Rules for principals that belong to one namespace, and for the owners who manage them.
 
-Here a "team" is a namespace, and its principals are named `NAMESPACE:name`. They exist only from
-schema 6, so these rules change nothing about older log entries.
+Here a "team" is a namespace, and its principals are named `NAMESPACE:name`. An "owner" is a caller
+with the `owner` role in that namespace. Team principals exist only from schema 6, so these rules do
+not affect older log entries.
 """
 
 from __future__ import annotations
@@ -21,15 +22,17 @@ from tocsin_node.core.store.state import State
 
 TOKENS_MAX = 100  # active or suspended tokens per team
 STORED_TOKENS_MAX = 1_000  # tokens per team, including revoked and expired ones
-# The most principals that one owner's request may list. If a request takes the team's total above
-# this, its principals without a usable token are removed (see `idle_principals`).
+# The most principals that one request by a namespace's owner may list. If a request takes the
+# namespace's total above this number, its unlisted principals without a usable token are removed
+# (see `idle_principals`).
 PRINCIPALS_MAX = 100
 SESSIONS_PER_TOKEN_MAX = 5
 LIFETIME_MAX_MS = 90 * DAY_MS
-# A requested expiry may exceed `LIFETIME_MAX_MS` by this much, in case the caller's clock is ahead.
-# It is then shortened instead of rejected.
+# A token's requested lifetime may exceed `LIFETIME_MAX_MS` by this much, in case the caller's clock
+# is ahead. Such a token gets the maximum lifetime instead of being rejected.
 CLOCK_SLACK_MS = DAY_MS // 24
-RECORDS_MAX = 45_000  # owners cannot add principals or tokens beyond this cluster-wide total
+# Once the cluster has this many principals, or tokens, a namespace's owner cannot add more.
+RECORDS_MAX = 45_000
 
 _WORKER = "worker:"
 
@@ -63,7 +66,7 @@ class Grants:
         return any(name != team for name in self._holders.get(role.removeprefix(_WORKER), ()))
 
     def confined(self, principal: Principal) -> Principal:
-        """Returns a team's principal without its worker roles for queues that others may use."""
+        """Returns the principal without worker roles for queues that other teams may use."""
         team = team_of(principal.name)
         roles = tuple(role for role in principal.roles if not self.is_foreign(team, role))
         return principal if roles == principal.roles else replace(principal, roles=roles)
@@ -97,9 +100,9 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
     stored = len(added)
     usable = len(added)
     for token in access.tokens.values() if added else ():
-        # A login session stores in `parent` the id of the token that opened it. The ids in `added`
-        # are not stored, so a match means a root token from the cluster file. Reject the new token,
-        # because adding it would end that root token's sessions.
+        # A login session's `parent` is the id of the token that opened it. No stored token has an
+        # id in `added`, so a match means that a root token from the cluster file has the new
+        # token's id. Reject the new token, because adding it would end that root token's sessions.
         if token.parent in added:
             return Rejected(Reason.TOKEN_EXISTS, "a token id is in use", {"token": token.parent})
         if token.principal.startswith(f"{team}:") and not token.parent:
@@ -123,14 +126,15 @@ def _beyond_owner(state: State, command: ApplyAccess) -> Rejected | None:
 
 
 def shortened(state: State, token: Token) -> Token:
-    """Returns an owner's token with its expiry capped at `LIFETIME_MAX_MS` from now."""
+    """Caps the expiry of a token that an owner creates at `LIFETIME_MAX_MS` from now."""
     return replace(token, expire_time_ms=min(token.expire_time_ms, state.time_ms + LIFETIME_MAX_MS))
 
 
 def idle_principals(state: State, command: ApplyAccess) -> Iterator[Principal]:
-    """Yields the principals to remove if a command takes a team over `PRINCIPALS_MAX`.
+    """Yields the principals to remove if a command takes a namespace over `PRINCIPALS_MAX`.
 
-    They are those that the command does not list and that have no usable token.
+    A principal of the namespace is removed if the command does not list it and it has no active or
+    suspended token.
     """
     access, listed = state.access, {each.name for each in command.principals}
     if listed <= access.principals.keys():

@@ -1,8 +1,10 @@
-"""Holds back the events of a silent pause or a paused subscription.
+"""Holds back events while their job has a silent pause, or their subscription is paused.
 
-For each subscription and problem, only the newest event is kept. The end of a problem cancels a
-start that was held back, unless the subscription had heard of that problem earlier. late_events.py
-sends what is left.
+A silent pause is one during which a job's new problems are not reported. A problem has an event
+that starts it, such as `dead_letter`, and may have one that ends it, such as `recovered`. For each
+subscription and problem, only the newest event is kept. If a problem ends while its start event is
+held back, neither event is sent, unless the subscription was notified of that problem earlier.
+late_events.py sends the kept events after the pause.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.silence import Recipient, Withheld
 from tocsin_node.core.store.state import State
 
-# The events that start and end each lasting problem.
+# For each kind of problem, the event that reports its start, and any event that reports its end.
 _PROBLEMS = (
     (EventKind.DEAD_LETTER, EventKind.RECOVERED),
     (EventKind.ALERT_RAISED, EventKind.ALERT_CLEARED),
@@ -22,7 +24,9 @@ _PROBLEMS = (
 _RELATED = {kind: kinds for kinds in _PROBLEMS for kind in kinds}
 ENDS = frozenset(kind for kinds in _PROBLEMS for kind in kinds[1:])
 
-_Key = tuple[str, int, EventKind, str]  # subscription, its uid, the start, the kind of an alarm
+# Identifies a held-back event by the subscription's name and uid, the kind of event that starts the
+# problem, and the kind of alarm ("" for an event about a job).
+_Key = tuple[str, int, EventKind, str]
 
 
 def related(kind: EventKind) -> tuple[EventKind, ...]:
@@ -31,7 +35,10 @@ def related(kind: EventKind) -> tuple[EventKind, ...]:
 
 
 class Backlog:
-    """A working copy of what is held back for one job, or for alarms (""). `store` saves it."""
+    """A working copy of the held-back events of one job. Call `store` to save changes.
+
+    Events about cluster alarms are kept under the job name "".
+    """
 
     def __init__(self, state: State, job: str) -> None:
         self._state, self._job = state, job
@@ -44,12 +51,14 @@ class Backlog:
     def passes(
         self, subscription: Job, event: Event, *, is_silent: bool, is_news: bool, has_heard: bool
     ) -> bool:
-        """Whether to send an event now. If not, it is kept for as long as it may be needed.
+        """Returns whether to send an event to a subscription now, and keeps it if it must wait.
 
         Args:
-            is_silent: a silent pause holds back the start of a problem. It never delays an end.
-            is_news: whether the subscription's `after_failures` lets the event through.
-            has_heard: for a start, whether an earlier event reported the same problem.
+            is_silent: whether a silent pause applies. It holds back an event that reports the start
+                of a problem, but never one that reports the end.
+            is_news: whether the subscription's `after_failures` setting allows the event.
+            has_heard: whether an earlier event reported the same problem. Used only for an event
+                that reports the start of a problem.
         """
         is_end = event.kind in ENDS
         must_wait = subscription.paused or (is_silent and not is_end)
