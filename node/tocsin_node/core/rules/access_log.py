@@ -1,4 +1,4 @@
-"""Applies a caller's command: checks the token again, then records what the command changed."""
+"""Applies an authenticated caller's command, and records its changes in the access log."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ from tocsin_node.core.store.state import State
 # one log entry.
 AT_ONCE_MAX = 100
 REASON = "backfill"  # the ledger's reason for a missed or skipped time that was run later
-_NONE = "."  # stands for an empty `Order.again` when stored; no request id can equal it
+_NONE = "."  # Stored in place of an empty `Order.again`. No request id can equal this text.
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +256,7 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
 
 
 def create_runs(state: State, change: int, job: Job, times: tuple[int, ...], again: str) -> None:
-    """Creates the runs of a backfill. `again` is as in `Order`."""
+    """Creates a backfill's runs. `again` is the request id if `--again` was given, else ""."""
     for time_ms in times:
         run = reruns.backfill_run(state, job, time_ms, again, change)
         old = state.runs.get(run.name)
@@ -315,7 +315,8 @@ def cancel_backfills(state: State, command: CancelBackfills) -> Result:
     change = of_job(state, command.name) or of_job(state, command.name, over=True)
     if change is not None and names:
         _mark_cancelled(state, change)
-    while (change := of_job(state, command.name)) is not None:  # A repair may be active as well.
+    # Loop, because a job can have an active repair as well as an active backfill.
+    while (change := of_job(state, command.name)) is not None:
         _mark_cancelled(state, change)
         bulk.end(state, EndWide(change.id))
     checks.remember(state, command.request, command.name)

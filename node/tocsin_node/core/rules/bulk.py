@@ -31,7 +31,7 @@ from tocsin_node.core.model import BulkOperation, Job, ScheduleKind, WideKind
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
-ENDED_MAX = 100  # ended operations that are kept for status queries
+ENDED_MAX = 100  # how many ended bulk operations are kept for status queries
 
 
 def begin(
@@ -56,7 +56,7 @@ def begin(
 
 
 def holding(state: State, job: Job) -> BulkOperation | None:
-    """The oldest active operation that has yet to replan a job; None if the job waits for none."""
+    """The oldest active bulk operation that has yet to update a job's schedule, if any."""
     for change in state.wide_active.values():
         holds = _HOLDS.get(change.kind)
         if holds is not None and holds(state, change, job):
@@ -92,7 +92,7 @@ def settle_until_ms(change: BulkOperation, job: Job) -> int:
 
 
 def calendars_after(state: State, change: BulkOperation, job: Job) -> tuple[int, ...]:
-    """The calendar versions that a job uses once an operation has reached it."""
+    """The calendar versions that a job will use after bulk operation `change` has updated it."""
     if change.kind is WideKind.TZDATA:
         return tuple(
             change.id if state.calendars[name].version == change.id else version

@@ -23,7 +23,7 @@ def known_request(
         name: the job or other object that the request is about. It selects the cutoff time for old
             requests; see `Requests.floor_of`.
     """
-    if not key.id:  # items of a batch have no id; repeats are detected for the whole batch
+    if not key.id:  # an item of a batch has no request id; only the whole batch has one
         return None
     known = state.requests.find(key)
     if known is None:

@@ -1,14 +1,15 @@
 """Decides when a child run may be granted, and how its end changes its parent run.
 
-A parent never has a lease. It is LEASED from its start until every child has a result, so it counts
-as its job's active run. Children are kept in a separate `RunIndex`, so the rules for a job's
-occurrences, results and history never see them.
+A parent never has a lease. Its state is LEASED from its start until every child has a result, so it
+counts as its job's active run. Children are kept in a separate `RunIndex`, so the rules for a job's
+occurrences, results and history do not apply to them.
 
 With `each_host`, a waiting child can be coalesced into a later run's child on the same host. That
 host is then "covered": the earlier parent waits for the later child, and uses its result.
 
-A partial run has children only for the parts or hosts that its trigger chose (`Origin.only`). It
-starts no dependant, and its success is not a success of its job.
+A "partial run" has children only for the parts or hosts that its trigger chose (`Origin.only`). It
+does not start the jobs that run `after` its job, and its success does not count as a success of its
+job.
 """
 
 from __future__ import annotations
@@ -38,17 +39,21 @@ NO_HOSTS = "no-hosts"
 HOST_ABSENT = "host-absent"
 REASON_CHARS_MAX = 300
 FAILED_NAMES_MAX = 10
-NAMES_CHARS_MAX = 200  # of the failed children's names in a reason
+NAMES_CHARS_MAX = 200  # the longest list of failed children's names in a parent's `reason`
 STOPPED = "its parent stopped after a failure (stop_on_failure)"
-# Once a job has more started, unfinished parents than this, a parent stops waiting for later
-# children to cover its hosts, and counts those hosts as cancelled.
+# An `each_host` parent whose child was coalesced into a later run's child waits for that child's
+# result. Once a job has more parents in progress than this, a parent stops waiting, and counts
+# those hosts as cancelled.
 COVERED_MAX = 500
 
 _SUCCEEDED, _LEASED = RunState.SUCCEEDED, RunState.LEASED
 
 
 def grant_refusal(state: State, run: Run) -> Rejected | None:
-    """The extra checks before granting a run of a job with `parts` or `each_host`."""
+    """Why a run of a job with `parts` or `each_host` cannot be granted, or None.
+
+    These checks are in addition to those that apply to every run.
+    """
     child = run.origin.child
     if child is None:
         return Rejected(Reason.NOT_READY, f"run {run.name} is a parent; only its children run")
@@ -92,7 +97,10 @@ def excluded_by(state: State, run: Run) -> str | None:
 
 
 def passed_by(state: State, run: Run) -> str | None:
-    """The run that started ahead of this child's parent and that it must wait for; see holds.py."""
+    """Returns the name of the run that overtook this child's parent and must end first, if any.
+
+    A run that is triggered while its job is paused can start ahead of a parent; see holds.py.
+    """
     assert run.origin.child is not None, f"{run.name} is no child"
     parent = state.runs[run.origin.child.parent]
     return holds.passed_by(state, parent) if holds.is_passed(parent) else None
@@ -166,17 +174,17 @@ def with_covered(family: Family, index: int) -> Family:
 
 
 def _without_covered(family: Family) -> Family:
-    """Stops waiting for later children to cover hosts, and counts those hosts as cancelled."""
+    """Returns `family` with each host that awaits a later run's child counted as cancelled."""
     count = covered_count(family)
     problem = family.problem or ("coalesced into a later run" if count else "")
     return replace(family, covered=b"", cancelled=family.cancelled + count, problem=problem)
 
 
 def counted(state: State, run: Run) -> Iterator[Run]:
-    """Yields the parents whose counts change because a child has ended.
+    """Yields the parents whose counts change because a child has ended, with their new counts.
 
-    First come any earlier parents for which the child covered its host, and last the child's own
-    parent. The caller must store each parent before it asks for the next.
+    First come any earlier parents whose child on the same host was coalesced into this child. Last
+    comes the child's own parent. The caller must store each parent before it asks for the next.
     """
     child = run.origin.child
     assert child is not None, f"{run.name} is no child"
@@ -199,10 +207,10 @@ def counted(state: State, run: Run) -> Iterator[Run]:
 
 
 def _covered_parents(state: State, run: Run, host: str) -> Iterator[Run]:
-    """Yields the earlier parents that waited for this child's result on `host`, updated with it.
+    """Yields the earlier parents that waited for this child on `host`, with its result counted.
 
-    If the child failed, they count the host as cancelled, so that only the child's own parent
-    reports the failure.
+    If the child failed, those parents count the host as cancelled, so that only the child's own
+    parent reports the failure.
     """
     end = _SUCCEEDED if run.state is _SUCCEEDED else RunState.CANCELLED
     how = "failed" if run.state is RunState.FAILED else "was cancelled"
@@ -235,9 +243,9 @@ def _with_result(family: Family, index: int, end: RunState, problem: str) -> Fam
 def with_family(state: State, parent: Run, family: Family) -> Run:
     """Returns a started parent with the counts in `family`, and ends it if its result is known.
 
-    The result is known once no child is unfinished or still to be created. If later children cover
-    some of its hosts, the parent waits for them too, unless it is being cancelled or has enough
-    successes without them.
+    The result is known once no child is unfinished or still to be created. If some of its children
+    were coalesced into a later run's children, the parent waits for those too, unless it is being
+    cancelled or has enough successes without them.
     """
     stage = replace(parent.stage, family=family, revision=state.index)
     if family.unfinished or not (stage.cancel_requested or family.created == family.count):
@@ -290,7 +298,10 @@ def summary(family: Family) -> str:
 
 
 def _failed_names(family: Family) -> str:
-    """Lists the failed children, as in ` (a, b and 3 more)`. `problem` names a single one."""
+    """Lists the failed children, as in ` (a, b and 3 more)`.
+
+    Returns "" if only one child failed, because `family.problem` already names that child.
+    """
     names = list(family.failed_names)
     if family.failed < 2 or not names:
         return ""
@@ -301,7 +312,7 @@ def _failed_names(family: Family) -> str:
 
 
 def for_retry(family: Family | None) -> Family | None:
-    """The `Family` of a retried parent. It keeps the count, the hosts and the successes so far."""
+    """Resets a parent's `Family` for a retry, keeping its size, hosts and successes."""
     if family is None or not family.count:
         return None
     return Family(
@@ -317,16 +328,17 @@ def error_of(run: Run) -> tuple[str, str]:
 
 
 def last_attempted(state: State, parent: Run) -> Run | None:
-    """The stored child whose attempt ended last."""
+    """Returns the child of `parent` whose attempt ended last. Evicted children are ignored."""
     stored = map(state.runs.__getitem__, state.families.children.get(parent.name, ()))
     attempted = (child for child in stored if child.attempts)
     return max(attempted, key=lambda run: (run.attempts[-1].end_index, run.name), default=None)
 
 
 def first_failure(state: State, parent: Run) -> tuple[Run, Attempt] | None:
-    """The first stored child that failed in an attempt, and that attempt.
+    """Returns the first stored child that ended with a failed attempt, and that attempt.
 
-    The parent keeps no copy of the error, because only attempts count toward the limit on outputs.
+    The error is read from the child rather than copied to the parent, because a copy in the parent
+    would not count toward the cluster's limit on stored outputs.
     """
     for name in parent.stage.family.failed_names if parent.stage.family else ():
         child = state.runs.get(parent.name + CHILD_MARK + name)

@@ -25,9 +25,12 @@ from tocsin_node.core.rules.sharding import ties
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-DEPENDANTS_MAX = 1_000  # per upstream job; bounds the runs that one ended run creates
-UPSTREAM_MAX = 1_000  # direct and indirect upstream jobs of one job
-LAST_PART_CHARS_MAX = 80  # a longer upstream run name is hashed in the dependant's name
+# The most jobs that may run `after` one job. This bounds the runs that one run's end creates.
+DEPENDANTS_MAX = 1_000
+UPSTREAM_MAX = 1_000  # the most jobs that one job may depend on, directly or indirectly
+# A dependant's run name includes the last part of the upstream run's name, or a hash of that part
+# if it is longer than this.
+LAST_PART_CHARS_MAX = 80
 
 _ENDS = {RunState.SUCCEEDED: Condition.SUCCESS, RunState.FAILED: Condition.FAILURE}
 
@@ -102,7 +105,7 @@ def _cycle(name: str, through: str) -> Rejected:
 
 
 def start(state: State, ended: Run) -> None:
-    """Creates the runs that follow a run that has just ended."""
+    """Creates a run of each job whose `after` condition is met by the run that has just ended."""
     names = state.dependants.get(ended.job)
     if not names or state.job(ended.job) is None:
         return  # the runs of a deleted job start nothing
@@ -137,10 +140,11 @@ def _holds(after: After, ended: Run) -> bool:
 
 
 def _unused_name(state: State, job: Job, upstream: Run) -> str:
-    """The name of a dependant's new run: `run_name`, with a suffix if another run could have it.
+    """Returns the name for the run of `job` that the end of `upstream` creates.
 
-    A repeated name would repeat an idempotency key, even if the earlier run was evicted. Where
-    possible the suffix does not depend on the log index, so that a run repeated after a restore
+    This is `run_name`, plus a suffix if another run could have the same name. Two runs with one
+    name would share an idempotency key, even if the earlier run was evicted. Where possible the
+    suffix does not depend on the log index, so that a run that is created again after a restore
     keeps its key.
     """
     name = run_name(job.name, upstream)
@@ -158,13 +162,14 @@ def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
     period = upstream.origin.period
     earliest_ms = upstream.create_time_ms if period is None else period.from_ms
     if job.version != job.uid and job.update_time_ms >= earliest_ms:
-        # The job was edited recently. Before the edit it may have run after a different job with
-        # the same uid, whose run for the same time gave the same name.
+        # `job` was edited at or after the upstream run's time. Before the edit, it may have run
+        # after a different job with the same uid, and that job's run for the same time would have
+        # produced the same name.
         return True
     for after in job.template.after:
         if after.job != upstream.job:
-            # The name identifies the upstream job only by uid, which is a log index. Jobs created
-            # in one log entry share a uid, and so can jobs from different shards.
+            # `run_name` identifies the upstream job only by its uid, the log index of its creation.
+            # Jobs created in one log entry share a uid, and so can jobs from different shards.
             if (other := state.jobs.get(after.job)) is not None and other.uid == upstream.uid:
                 return True
         elif after.condition is Condition.ANY and upstream.cause is Cause.BACKFILL:

@@ -20,9 +20,9 @@ from tocsin_node.core.store.state import State
 
 # One log entry may drop this many outputs, plus one for each run that it changes.
 OUTPUTS_DROPPED_MAX = 500
-# The next two constants bound the work per log entry, separately for finished runs and for outputs.
-# To "spare" a run is to move it to the end of the eviction order. One entry may spare this many
-# runs, plus three for each run that it changes.
+# `SPARED_MAX` and `SHELVED_MAX` bound the work per log entry, separately for finished runs and for
+# outputs. To "spare" a run is to move it to the end of the eviction order. One entry may spare this
+# many runs, plus three for each run that it changes.
 SPARED_MAX = 1_000
 # To "shelve" a run is to add it to its namespace's eviction candidates (store/shelves.py). One
 # entry may shelve this many runs, plus eight for each run that it changes. Runs that ended in the
@@ -33,7 +33,7 @@ _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
 
 
 def evict_runs(state: State) -> None:
-    """Evicts finished runs while they are too old or too many."""
+    """Evicts finished runs that are older than the retention period or exceed the limit on them."""
     if state.transfers.is_installing:
         return
     finished, most = state.finished, state.limits.finished_runs
@@ -52,10 +52,10 @@ def evict_runs(state: State) -> None:
 
 
 def _evict_orphans(state: State) -> None:
-    """Evicts the children of evicted parents.
+    """Evicts the child runs of parents that have been evicted.
 
-    The parents are sorted so that all replicas evict the same runs: the order of `orphans` differs
-    on a node that has loaded a snapshot.
+    The parents are sorted so that all replicas evict the same runs. `orphans` itself can be in a
+    different order on a node that has loaded a snapshot.
     """
     for parent in sorted(state.families.orphans):
         if state.run_drops_left <= 0:
@@ -147,7 +147,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
                 return
             else:
                 count = shelve(state.index + 1)
-                shelved_left -= count + 4  # charge the search itself as much as four runs
+                shelved_left -= count + 4  # the call to `shelve` itself costs as much as four runs
                 is_all_shelved = not count
             continue
         run = state.runs[name]

@@ -1,7 +1,7 @@
-"""Adds to a `recovered` event the job's failed times that are still open, and who needs them.
+"""Adds to a `recovered` event the job's times that remain failed, and the jobs that need them.
 
-A rule cannot evaluate schedules, so the windows of needs are derived from the times in the ledger
-and in stored runs. planning/needs.py has the exact answer.
+The state machine cannot evaluate schedules, so the upstream times that a run needs are estimated
+from the times in the ledger and in stored runs. planning/needs.py computes them exactly.
 """
 
 from __future__ import annotations
@@ -17,11 +17,15 @@ from tocsin_node.core.rules import needs
 from tocsin_node.core.store.results import failed_times
 from tocsin_node.core.store.state import State
 
-LISTED_MAX = 10  # times, and jobs
+LISTED_MAX = 10  # the most failed times, and the most jobs, that one event lists
 
 
 def added_to(state: State, event: Event) -> Event:
-    """Names only jobs of the event's namespace, because a subscriber may not see others."""
+    """Returns the event with its job's failed times, and the jobs that need those times.
+
+    Only jobs in the namespace of the event's job are listed, because the subscriber may lack access
+    to other namespaces.
+    """
     if state.schema < 7 or not (times := failed_times(state, event.job)):
         return event
     namespace = namespace_of(event.job)
@@ -43,7 +47,10 @@ def added_to(state: State, event: Event) -> Event:
 
 
 def _open_windows(state: State, job: Job, upstream: str) -> Iterator[tuple[int, int]]:
-    """The intervals (after, until] of upstream times that waiting or future runs of a job need."""
+    """Yields the intervals of `upstream`'s times that waiting or future runs of `job` need.
+
+    Each interval excludes its start and includes its end.
+    """
     need = next(each for each in job.template.needs if each.job == upstream)
     waiting = list(needs.waiting_runs(state, job.name))
     if need.only_last:

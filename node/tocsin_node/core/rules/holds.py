@@ -30,8 +30,8 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-# Once a held job has this many waiting runs, `after` creates no more for it. Each further run is
-# merged into the newest waiting one; see `cover`.
+# Once a job whose pause holds its runs has this many waiting runs, its `after` setting creates no
+# more. Each further run is merged into the newest waiting one; see `cover`.
 HELD_MAX = 100
 
 
@@ -41,7 +41,10 @@ def is_holding(state: State, job: str) -> bool:
 
 
 def is_held(state: State, run: Run) -> bool:
-    """Whether a hold keeps a run from starting. A run triggered during the hold is exempt."""
+    """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
+
+    A run that was triggered during the hold is exempt.
+    """
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
         return False
@@ -51,7 +54,7 @@ def is_held(state: State, run: Run) -> bool:
 
 
 def held_runs(state: State, job: str) -> Iterator[Run]:
-    """The waiting runs that a job's pause holds, in no defined order."""
+    """Yields the waiting runs that a job's pause keeps from starting, in no defined order."""
     if is_holding(state, job):
         for name in chain(state.pending.get(job, ()), state.active.get(job, ())):
             run = state.runs[name]
@@ -85,9 +88,12 @@ def reason(state: State, job: str) -> str:
 
 
 def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
-    """Stores whether a job's pause is a hold, and when it ends (0: when the job is resumed).
+    """Stores the options of a job's pause.
 
-    An existing hold stays even if `hold` is False. Only resuming the job ends it.
+    Args:
+        hold: whether the pause also keeps waiting runs from starting. False does not undo an
+            earlier True; only resuming the job does.
+        until_ms: when the pause ends, or 0 if it lasts until the job is resumed.
     """
     pause = replace(state.pauses.get(job) or Pause(job), until_ms=until_ms)
     if hold and not pause.hold_index:
@@ -99,9 +105,9 @@ def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
 
 
 def can_pass(state: State, own: RunIndex, run: Run) -> bool:
-    """Whether a triggered run may start ahead of its job's active runs.
+    """Whether a run that was triggered during a pause may start ahead of the job's active runs.
 
-    It may if all of them are held and none is executing.
+    It may if none of the active runs is executing, and the pause keeps all of them from continuing.
     """
     if len(own.active) > HELD_MAX or not is_holding(state, run.job) or is_held(state, run):
         return False
@@ -114,12 +120,12 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
 
 
 def make_way(state: State, own: RunIndex, run: Run) -> None:
-    """Sets aside a job's held active runs, so that a triggered run can start ahead of them.
+    """Sets aside the active runs that a pause holds, so that a triggered run can start first.
 
     A run that waits for a retry moves to PENDING, with its attempts unchanged. A started parent
-    stays active and gets `is_passed`, so that its children wait for the triggered run. This keeps
-    an invariant: apart from such parents, an active run that forbids overlap is its job's only
-    active run.
+    stays active, but its `is_passed` flag is set, which makes its children wait for the triggered
+    run. This keeps an invariant: apart from such parents, an active run that forbids overlap is its
+    job's only active run.
     """
     if can_pass(state, own, run):
         for name in sorted(own.active):
@@ -146,9 +152,10 @@ def is_passed(run: Run) -> bool:
 
 
 def passed_by(state: State, parent: Run) -> str | None:
-    """The active run that must end before the children of a parent with `is_passed` start, if any.
+    """Returns the name of the active run that an overtaken parent's children wait for, if any.
 
-    If several parents have been passed, the one that started last continues first.
+    A parent is overtaken (`is_passed`) when a triggered run starts ahead of it during a pause. If
+    several parents have been overtaken, the one that started last continues first.
     """
     own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
     others = (state.runs[name] for name in sorted(own.active))
@@ -161,10 +168,11 @@ def passed_by(state: State, parent: Run) -> str | None:
 
 
 def cover(state: State, job: Job, new: Run) -> bool:
-    """Merges a run that `after` creates into the newest held run, once `HELD_MAX` runs wait.
+    """Merges `new` into the newest waiting run, if a pause holds `HELD_MAX` runs of the job.
 
-    The held run then refers to the upstream run of `new`, and covers the nominal times of both.
-    Returns False if nothing was merged; the caller must then store `new`.
+    `new` is a run that the job's `after` setting created. After a merge, the waiting run refers to
+    the upstream run of `new`, and covers the nominal times of both runs. Returns False if nothing
+    was merged; the caller must then store `new`.
     """
     if not is_holding(state, job.name):
         return False

@@ -17,7 +17,7 @@ from tocsin_node.core.store.children import holder
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-ROSTER_MAX = 50_000  # a host counts once for each of its queues
+ROSTER_MAX = 50_000  # the most hosts in the roster; a host counts once for each of its queues
 
 
 def join(state: State, command: JoinHost) -> Result:
@@ -170,7 +170,7 @@ def is_on_schedule(run: Run) -> bool:
 
 
 def heir_of(state: State, run: Run) -> Run | None:
-    """The job's next scheduled child on the same host, among those that have never started."""
+    """Returns the job's next scheduled child on the same host as `run` that has never started."""
     assert run.origin.child is not None, f"{run.name} is no child"
     lane = state.families.lanes[run.job, run.origin.child.host]
     later = [

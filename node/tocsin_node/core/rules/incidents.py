@@ -1,8 +1,10 @@
-"""Sends `blocked` and `unblocked`, and records what each subscription has been told.
+"""Sends `blocked` and `unblocked` events, and records which were sent to each subscription.
 
-Only the leader can find the causes, because only it knows the workers; see leader/incidents.py. An
-event is created in the log entry that changes the record, so a leader change can neither lose nor
-repeat it. A report that cannot be delivered changes nothing, and the leader makes it again later.
+An "incident" is one cause that keeps jobs from running, such as a queue without workers. Only the
+leader knows the connected workers, so it finds the incidents (leader/incidents.py) and reports them
+in commands. An event is created in the log entry that records it as sent, so a leader change can
+neither lose nor repeat it. A report whose event cannot be delivered changes nothing, and the leader
+repeats the report later.
 """
 
 from __future__ import annotations
@@ -32,7 +34,11 @@ def report(state: State, command: ReportIncident) -> Result:
 
 
 def would_apply(state: State, command: ReportIncident) -> bool:
-    """Whether a report is new, and its event, if it has one, can be delivered now."""
+    """Whether a `ReportIncident` command would change the state.
+
+    It would if it does not repeat an earlier report, and any event that it causes can be delivered
+    now.
+    """
     name, id_ = command.subscription, command.incident.id
     is_open = any(state.incidents.has(namespace, name, id_) for namespace, _ in command.parts)
     if command.step is IncidentStep.FORGET:
@@ -49,7 +55,11 @@ def would_apply(state: State, command: ReportIncident) -> bool:
 
 
 def _overlaps(state: State, command: ReportIncident) -> bool:
-    """Whether an open incident already stands for one of the conditions."""
+    """Whether the subscription already has an open incident that overlaps the reported one.
+
+    Two incidents overlap if they share a key in one namespace. Each key names a condition that
+    blocks jobs.
+    """
     return any(
         (part.subscription, part.uid) == (command.subscription, command.uid)
         and not set(keys).isdisjoint(part.keys)
@@ -64,7 +74,11 @@ def _subscription(state: State, command: ReportIncident) -> Job | None:
 
 
 def _delivery(state: State, command: ReportIncident) -> tuple[Job, Event] | None:
-    """The subscription and its event; None if the step has no event that it asked for."""
+    """Returns the subscription and the event to send to it for an incident report.
+
+    Returns None if the report causes no event, or the subscription is gone or did not ask for that
+    kind of event.
+    """
     subscription, kind = _subscription(state, command), _EVENTS.get(command.step)
     notify = None if subscription is None else subscription.template.notify
     if subscription is None or notify is None or kind is None or kind not in notify.events:

@@ -1,7 +1,7 @@
-"""Sends the events that withheld.py kept, once their subscription and job are no longer paused.
+"""Sends events that were held back during a pause of their subscription or job (withheld.py).
 
-The start of a problem is sent only if the problem remains. An event waits while its subscription
-has no room, so a large backlog is delayed and never dropped.
+An event that reports a problem is sent only if the problem still exists. If the subscription has
+too many waiting runs, the event stays held back, so a large backlog is delayed and never dropped.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def send(state: State, command: SendWithheld) -> Result:
 
 
 def ready_count(state: State, job: str, now_ms: int) -> int:
-    """How many of the events kept for a job `send` would now send or discard."""
+    """How many of a job's held-back events are ready at `now_ms` to be sent or discarded."""
     return sum(
         _is_ready(state, record.event, _subscription(state, record.event, each), now_ms)
         for record in state.withheld.get(job, ())
@@ -42,7 +42,10 @@ def ready_count(state: State, job: str, now_ms: int) -> int:
 
 
 def _subscription(state: State, event: Event, recipient: Recipient) -> Job | None:
-    """The recipient; None if it was deleted, or no longer watches what the event is about."""
+    """Returns the subscription for which an event was held back.
+
+    Returns None if the subscription was deleted, or no longer watches what the event is about.
+    """
     keys = notifications.watch_keys(event.job) if event.job else (ALARM_WATCHERS,)
     if not any(recipient.name in state.subscriptions.get(key, ()) for key in keys):
         return None
@@ -64,7 +67,7 @@ def _is_ready(state: State, event: Event, subscription: Job | None, now_ms: int)
 
 
 def _current(state: State, event: Event) -> Event | None:
-    """The event to send in place of one that was kept; None if its problem is over."""
+    """Returns an up-to-date version of a held-back event; None if its problem is over."""
     if event.kind in withheld.ENDS:
         return event
     if event.kind is EventKind.ALARM_RAISED:
@@ -83,7 +86,12 @@ def _current(state: State, event: Event) -> Event | None:
 
 
 def _overdue(state: State, job: Job, event: Event) -> Iterator[Event]:
-    """The job's oldest overdue run, and a skipped occurrence that no success has followed."""
+    """Yields the events that could be sent now in place of a held-back `overdue` event.
+
+    The first is a new event for the job's oldest unfinished run that is overdue, if there is one.
+    The next is `event` itself, if it is about a skipped occurrence and the job has not succeeded
+    since.
+    """
     if (run := overdue.oldest_late(state, job)) is not None:
         yield overdue.event_of(state, job, run)
     if not event.run:

@@ -37,7 +37,9 @@ REFUSED_KEPT = 5  # a run keeps this many of the worker reports that came after 
 # The error kind of an attempt that was stopped to drain its worker, or to move its namespace to
 # another shard.
 DRAINING = "draining"
-EVICTED = "evicted"  # From the Kubernetes worker. It counts as a drain.
+# The error kind that the Kubernetes worker reports for an evicted pod. It is treated like
+# `DRAINING`.
+EVICTED = "evicted"
 
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
@@ -88,8 +90,8 @@ def excluded_by(state: State, run: Run) -> str | None:
     # Avoid scanning many active runs. A run that forbids overlap is normally its job's only active
     # run, so if several are active, they all allow overlap. The exception is a triggered run that
     # started ahead of a parent while the job was paused (holds.py). The active runs can then have
-    # different overlap policies, but only if they are of different job versions and there are at
-    # most `HELD_MAX + 1` of them.
+    # different overlap policies, but only if they belong to different versions of the job. At most
+    # `HELD_MAX + 1` runs are active in that case.
     may_mix = own.outdated and state.families.started
     if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
         return None

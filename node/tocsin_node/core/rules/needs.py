@@ -1,8 +1,8 @@
-"""`needs`: releases or fails runs that wait for the runs of other jobs to succeed.
+"""`needs`: unblocks or fails runs that wait for the runs of other jobs to succeed.
 
 The leader works out whether a run's needs are met (planning/needs.py). Its command carries
-`seen_index`, the log index of the state that it read. The command has no effect on a run if
-anything that the answer depends on has changed since that index.
+`seen_index`, the log index of the state that the leader read. The command has no effect on a run if
+anything that the leader's decision depends on has changed since that index.
 """
 
 from __future__ import annotations
@@ -77,7 +77,8 @@ def _as_seen(state: State, name: str, seen_index: int) -> Run | None:
 def _has_changed(state: State, times: NeededTimes, seen_index: int) -> bool:
     """Whether the needed job, or its runs for these times, changed after `seen_index`.
 
-    Only unfinished and failed runs are checked: they show that one of the times has been run again.
+    Only unfinished and failed runs are checked. A recent change to such a run means that one of the
+    times was run again after the leader saw it succeed.
     """
     job = state.job(times.job)
     if job is None or job.version > seen_index:
@@ -105,7 +106,11 @@ def waiting_runs(state: State, job: str) -> Iterator[Run]:
 
 
 def slack_ms(need: Need) -> int:
-    """The most by which the end of a window can differ from the run's time plus the offset."""
+    """Returns the margin of error for estimating the newest upstream time that a run needs.
+
+    The estimate is the run's nominal time plus the need's offset. It can be wrong by a time zone's
+    clock change, and with `same_day` by a further day.
+    """
     if need.same_day:
         return DAY_MS + _CLOCK_CHANGE_MS
     return _CLOCK_CHANGE_MS if need.offset_ms else 0
@@ -114,9 +119,9 @@ def slack_ms(need: Need) -> int:
 def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
     """Whether a waiting run of another job may need this nominal time of `job`.
 
-    This is an estimate, as it evaluates no schedule. A retry or backfill of such a time is exempt
-    from the limits on pending runs. Otherwise, the runs that wait for it could fill those limits
-    and wait forever.
+    The answer is an estimate, because no schedule is evaluated. A retry or backfill of a needed
+    time is exempt from the limits on pending runs. Otherwise the runs that wait for that time could
+    fill those limits, block its retry, and so wait forever.
     """
     for name in state.needed_by.get(job, ()) if time_ms is not None else ():
         need = next(each for each in state.jobs[name].template.needs if each.job == job)

@@ -1,10 +1,10 @@
 """Turns events of jobs into runs of the subscriptions that watch them.
 
-A subscription is a job, and its runs are leased and retried like any others. Each is created in the
-log entry that causes the event, so a leader change can neither lose nor repeat it. Subscriptions
-raise no events themselves, so a failed notification cannot cause another. Events beyond a
-subscription's limit of waiting runs are dropped and counted. withheld.py keeps those that
-arise during a silent pause, or while the subscription is paused.
+A subscription is a job, and its runs are leased and retried like any others. Each such run is
+created in the log entry that causes its event, so a leader change can neither lose nor repeat it.
+Subscriptions raise no events themselves, so a failed notification cannot cause another. Events
+beyond a subscription's limit of waiting runs are dropped and counted. Events are held back
+(withheld.py) while their subscription is paused, or their job was paused with `--silent`.
 """
 
 from __future__ import annotations
@@ -51,9 +51,11 @@ from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-SUBSCRIPTIONS_MAX = 100  # per watched job or namespace; bounds the runs of one event
+# The most subscriptions that may watch one job or namespace. This bounds the runs that one event
+# creates.
+SUBSCRIPTIONS_MAX = 100
 WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no further runs
-OUTBOX_MAX = 10_000  # events that a shard keeps while the home shard does not take them
+OUTBOX_MAX = 10_000  # the most events that a shard queues for sending to the home shard
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 
@@ -157,7 +159,10 @@ def report_alarms(state: State, command: ReportAlarms) -> Result:
 
 
 def offer(state: State, subscription: Job, event: Event) -> bool:
-    """Delivers an event that the leader can report again. Without room, it drops nothing."""
+    """Delivers an event if the subscription can take it now, and returns whether it did.
+
+    An undelivered event is not counted as dropped, because the leader will report it again.
+    """
     notify = subscription.template.notify
     assert notify is not None, f"{subscription.name} is no subscription"
     return can_take(state, subscription, event) and _deliver(state, subscription, notify, event)
@@ -222,7 +227,11 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
 
 
 def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> Event:
-    """Follows a parent's summary with the end of a failed child's error, and names its attempt."""
+    """Returns a failed parent's event with the error and attempt of its first failed child.
+
+    The error message is `summary`, followed by as much of the end of the child's error as fits. If
+    no such child is stored, the message is `summary` alone.
+    """
     if (failure := children.first_failure(state, parent)) is None:
         return replace(event, error_message=summary)
     child, last = failure
@@ -234,7 +243,10 @@ def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> 
 
 
 def _with_attempt_of(event: Event, child: Run) -> Event:
-    """A parent has no attempts, so its events name the last attempt of a child."""
+    """Returns a parent run's event with the attempt number and token of `child`.
+
+    A parent has no attempts of its own, so its events describe a child's last attempt.
+    """
     token = child.attempts[-1].token
     return replace(event, attempt=child.attempt_count, max_attempts=child.max_attempts, token=token)
 
@@ -247,10 +259,10 @@ def _about(state: State, event: Event, run: Run | None) -> Event:
 
 
 def _event_error(state: State, message: str) -> str:
-    """The part of an error message that an event stores: its first line and its last lines.
+    """Shortens a long error message to its first line and last lines, for storing in an event.
 
-    The API formats it for display. A rule must not, because formatting depends on Python's Unicode
-    tables, which can differ between replicas.
+    The API formats the message for display later. The state machine must not format it, because
+    formatting depends on Python's Unicode tables, which can differ between replicas.
     """
     if state.schema < 6 or len(message) <= ERROR_CHARS_MAX:
         return message[:ERROR_CHARS_MAX]
@@ -283,7 +295,12 @@ def tell(state: State, event: Event) -> None:
 def _tell_each(
     state: State, names: Iterable[str], event: Event, *, is_silent: bool, is_repeat: bool
 ) -> None:
-    """Sends or withholds an event. `is_repeat`: an earlier event reported the same problem."""
+    """Sends an event to each named subscription that wants it, or holds it back for later.
+
+    Args:
+        is_silent: whether a silent pause applies to the event.
+        is_repeat: whether an earlier event reported the same problem.
+    """
     backlog, kinds = withheld.Backlog(state, event.job), withheld.related(event.kind)
     for name in sorted(names):
         job = state.subscription(name)
@@ -293,7 +310,9 @@ def _tell_each(
         is_news, has_heard = True, is_repeat
         if notify.after_failures and event.kind in _OF_STREAKS:
             is_news = _streak_is_news(state, job, notify, event)
-            # A subscription that takes `dead_letter` gets only one, so it has not heard of this.
+            # With `after_failures: N`, a subscription gets one `dead_letter` per series of
+            # failures, so that event is never a repeat. A subscription that did not ask for
+            # `dead_letter` counts as already notified once there are more than N failures.
             has_heard = event.kind not in notify.events and event.streak > notify.after_failures
         if backlog.passes(job, event, is_silent=is_silent, is_news=is_news, has_heard=has_heard):
             send(state, job, event)
@@ -301,7 +320,7 @@ def _tell_each(
 
 
 def send(state: State, subscription: Job, event: Event) -> None:
-    """Delivers an event that nothing holds back, if the subscription takes its kind."""
+    """Delivers an event now, without checking for pauses, if the subscription wants its kind."""
     notify = _notify(subscription)
     if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
         return
@@ -317,9 +336,10 @@ def _notify(subscription: Job) -> Notify:
 
 
 def _is_here(state: State, name: str) -> bool:
-    """Whether this shard owns a subscription's namespace, or relays events to it.
+    """Whether this shard may deliver events to a subscription.
 
-    During a move, a shard can store a subscription that it may not create runs for.
+    It may if it owns the subscription's namespace, or forwards the subscription's events to the
+    home shard. During a move, a shard can store a subscription whose namespace it does not own.
     """
     if name in state.relay.copies:
         return True
@@ -370,7 +390,7 @@ def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
 
 
 def deliver_relayed(state: State, job: Job, event: Event) -> None:
-    """Delivers an event that another shard has selected for a subscription."""
+    """Delivers an event that another shard forwarded for a subscription to all namespaces."""
     assert job.template.notify is not None, f"{job.name} is not a subscription"
     _deliver(state, job, job.template.notify, event)
 

@@ -29,8 +29,8 @@ from tocsin_node.core.rules import capacity, checks, children, holds, hosts, lea
 from tocsin_node.core.store.runs import put_run, release_version, use_version
 from tocsin_node.core.store.state import State
 
-STEP = 500  # children that one command creates or cancels
-STARTED_MAX = 1_000  # started, unfinished parents of one job
+STEP = 500  # the most children that one command creates or cancels
+STARTED_MAX = 1_000  # the most parent runs of one job that may be in progress at once
 _ON_SCHEDULE = frozenset({Cause.SCHEDULE, Cause.MISFIRE})
 
 
@@ -75,12 +75,12 @@ def is_crowded(state: State, job: str) -> bool:
 
 
 def is_ending(parent: Run) -> bool:
-    """Whether a started parent's steps cancel children instead of creating them."""
+    """Whether a started parent's remaining children are to be cancelled instead of created."""
     return parent.cancel_requested or children.is_stopped(parent)
 
 
 def step_size(state: State, parent: Run) -> int:
-    """The most children that a started parent's next step may create or cancel; 0 if none."""
+    """The most children that the next `AdvanceParent` may create or cancel for a started parent."""
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
     if is_ending(parent):
@@ -169,10 +169,11 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
             if host is None and (parent.hand_retry_count or state.schema < 7):
-                # A manual retry skips a host that has left the roster. The parent's result reports
-                # that.
+                # A manual retry creates no child for a host that has left the roster. The parent's
+                # final `reason` reports how many hosts left.
                 continue
-            # A host that has left the roster still gets a child, which will fail.
+            # Outside a manual retry, a host that has left the roster still gets a child, which will
+            # fail.
             host = host or Host(parent.template.queue, label, 0)
             child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
@@ -209,10 +210,14 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
 
 
 def _stop_step(state: State, parent: Run, size: int) -> None:
-    """Cancels waiting children. `runs.settle` cancels a running one if its attempt is lost."""
+    """Cancels the next waiting children of a parent that `stop_on_failure` has stopped.
+
+    A running child may finish its attempt. If the child would then be tried again, `runs.settle`
+    cancels it instead.
+    """
     family = parent.stage.family
     assert family is not None, f"{parent.name} has not started"
-    # Beyond `created` there is no unfinished child.
+    # Stop at index `created`: later children have not been created, so they have no run to cancel.
     last = min(family.swept + size, family.created)
     swept = replace(family, swept=family.count if last == family.created else last)
     parent = changed(parent, family=swept, revision=state.index)
@@ -246,7 +251,8 @@ def end_children(state: State, command: EndChildren) -> Result:
             and state.schema >= 7
         ):
             if hosts.heir_of(state, run) is None:
-                # No waiting child on this host can cover this one any more, so it must run.
+                # The later child that was to cover this child's occurrences no longer waits on this
+                # host, so keep this child and let it run.
                 continue
             _await_heir(state, run, run.origin.child)
         if command.hand_over:
@@ -261,7 +267,7 @@ def end_children(state: State, command: EndChildren) -> Result:
 
 
 def _await_heir(state: State, run: Run, child: Child) -> None:
-    """Makes the parent of a child that is about to be coalesced wait for the covering child."""
+    """Makes the parent of `run` wait for the later child into which `run` is being coalesced."""
     parent = state.runs[child.parent]
     assert parent.stage.family is not None, f"{parent.name} has not started"
     family = children.with_covered(parent.stage.family, run.part_index)

@@ -1,11 +1,14 @@
-"""Repairs: run a pipeline's unsuccessful times again, and then the times that need them.
+"""Repairs: run a job's unsuccessful times again, and then the times of jobs that need them.
 
-A repair is a backfill whose `Rerun` record lists every time to run. Its first log entry stores the
-whole plan, so it does not depend on its caller. Each time is then run by the first of these that
-applies: its unfinished run, a backfill of a skipped or missed time, a retry of its failed run, or a
-new run. Until then the time counts as unfinished for every run that needs it (planning/needs.py).
+A repair is a backfill whose `Rerun` record lists every nominal time to run. Its first log entry
+stores the whole plan, so the repair continues if its caller goes away. For each time, the repair
+does the first of these that applies: it uses the time's unfinished run, backfills the time if it
+was skipped or missed, retries its failed run, or creates a new run. Until then the time counts as
+unfinished for every run that needs it (planning/needs.py).
 
-A stale time, which needs a repaired time, gets a new run if its old one would resume earlier work.
+A time is "stale" if it needs a time that is being repaired. If a stale time's old run has a
+checkpoint or children, a retry would resume work that used the old inputs, so the time gets a new
+run instead.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from tocsin_node.core.rules import backfill, bulk, capacity, checks, reruns, run
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-AT_ONCE = 10  # runs of one job that a repair keeps ready to start or running
+AT_ONCE = 10  # the most runs of one job that a repair has running or ready to start
 
 
 def cannot_begin(state: State, command: BeginRepair) -> Rejected | None:
@@ -56,7 +59,8 @@ def begin_repair(state: State, command: BeginRepair) -> Result:
     order = backfill.Order(command.name, command.from_ms, command.to_ms, AT_ONCE)
     total = sum(part.count for part in command.jobs)
     change = bulk.begin(state, WideKind.BACKFILL, order.words(), total=total)
-    # Idempotency keys must be new even if a request id is used again on another day.
+    # Name the repair's runs after the log index instead of the request id. A caller may reuse a
+    # request id on another day, and the runs must still get new idempotency keys.
     reruns.begin(state, f"repair-{state.index}", command.jobs, is_repair=True)
     for part in command.jobs:
         _take_over_unfinished(state, state.reruns[change.id], part)
@@ -70,7 +74,12 @@ def begin_repair(state: State, command: BeginRepair) -> Result:
 
 
 def _take_over_unfinished(state: State, rerun: Rerun, part: RerunJob) -> None:
-    """Makes waiting runs wait for their needs again, and gives started ones a successor."""
+    """Restarts or replaces a job's unfinished runs for the times that a new repair lists.
+
+    If possible, a waiting run switches to the job's current definition and waits for its `needs`
+    again. Otherwise, and for a run that is executing, each of the run's listed times gets a new
+    run. A waiting run that would resume work done with the old inputs is cancelled.
+    """
     for run in sorted(_unfinished(state, part.job), key=lambda each: each.name):
         if not (times := reruns.times_of(state, part, run)):
             continue
@@ -85,9 +94,10 @@ def _take_over_unfinished(state: State, rerun: Rerun, part: RerunJob) -> None:
 
 
 def _has_stale_work(state: State, part: RerunJob, run: Run) -> bool:
-    """Whether a run would keep parts or a checkpoint that were made from inputs under repair.
+    """Whether a run has children or a checkpoint that used inputs which are being repaired.
 
-    Clearing them is not enough, because the same idempotency keys would tell handlers to skip work.
+    Such a run must be replaced, not reset. A reset run would keep its idempotency keys, so handlers
+    would skip the work as already done.
     """
     has_work = run.stage.family is not None or bool(run.checkpoint)
     return has_work and any(map(part.is_stale, reruns.times_of(state, part, run)))
@@ -99,10 +109,11 @@ def _unfinished(state: State, job: str) -> list[Run]:
 
 
 def room(state: State, part: RerunJob) -> int:
-    """How many more times of a job a repair may start now.
+    """How many more of a job's nominal times a repair may start now, up to `AT_ONCE`.
 
-    Runs that wait for their needs do not count. If they did, a few times that fail again would keep
-    the repair from reaching the others.
+    Runs that wait for their `needs` do not count toward that limit. Otherwise a few runs whose
+    upstream runs failed again would use it up, and the repair would never reach the remaining
+    times.
     """
     names = (*state.active.get(part.job, ()), *state.pending.get(part.job, ()))
     ready = (
@@ -115,7 +126,7 @@ def room(state: State, part: RerunJob) -> int:
 
 
 def to_start(state: State, part: RerunJob, count: int) -> dict[int, bool]:
-    """A job's next times, and whether each still needs a run."""
+    """Maps the next `count` times to repair of one job to whether each still needs a run."""
     first_ms = part.time_at(part.created)
     last_ms = part.time_at(min(part.created + count, part.count) - 1)
     busy = {
@@ -131,7 +142,10 @@ def to_start(state: State, part: RerunJob, count: int) -> dict[int, bool]:
 
 
 def is_skipped(state: State, job: str, time_ms: int) -> bool:
-    """Whether a time must be backfilled, which takes `RepairTimes.skipped`."""
+    """Whether a time was skipped or missed, so that a repair must backfill it.
+
+    The `RepairTimes` command for such a time must have its `skipped` field set.
+    """
     kept = state.ledger[job].range_at(time_ms)
     return kept is not None and backfill.may_run(kept)
 
@@ -176,11 +190,12 @@ def _run_again(state: State, rerun: Rerun, part: RerunJob, times: tuple[int, ...
     for time_ms in times:
         old = last.get(time_ms)
         if old is not None and not checks.ended(state.runs[old.name]):
-            continue  # It also covers an earlier time, for which it was retried.
+            continue  # this loop has already retried the run, for an earlier time that it covers
         if old is None or not _can_retry(state, old.name) or _has_stale_work(state, part, old):
             _create(state, rerun, part.job, time_ms)
             continue
-        # Like a new run, it is due now. Otherwise it would start ahead of earlier times.
+        # Make the retried run due now, like the repair's new runs. With its old due time, it would
+        # start ahead of the new runs for earlier times.
         owner = old.origin.rerun if old.origin.rerun in state.reruns else rerun.id
         origin = replace(old.origin, rerun=owner, due_time_ms=state.time_ms)
         again = changed(replace(old, origin=origin), released_to_ms=0)
@@ -192,7 +207,10 @@ def _end(run: Run) -> tuple[int, str]:
 
 
 def _can_retry(state: State, name: str) -> bool:
-    """Limits on pending runs do not apply here, because `room` has applied them."""
+    """Whether a run can be retried with its job's current definition.
+
+    An exceeded quota or limit is ignored, because `room` checks the limit on pending runs.
+    """
     return runs.cannot_retry(state, name, current_definition=True) in (None, Reason.QUOTA_EXCEEDED)
 
 

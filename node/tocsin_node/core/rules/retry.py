@@ -1,4 +1,4 @@
-"""Retry backoff. The jitter is a hash of the run's name, so it is deterministic."""
+"""Computes retry backoff. Its jitter is a hash of the run and attempt, so replicas agree."""
 
 from __future__ import annotations
 

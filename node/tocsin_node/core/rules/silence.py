@@ -1,8 +1,9 @@
 """Silent pauses: which jobs they cover, and how long those jobs then have to catch up.
 
-A job, queue or namespace stores when its last silence ends or ended, and when it was last resumed.
-A silence therefore ends on time even if the command that ends its pause is delayed. withheld.py
-holds back the events.
+During a silent pause of a job, queue or namespace, notifications of new problems are held back (see
+withheld.py). The job, queue or namespace stores when its last silent pause ends or ended, and when
+it was last resumed. Notifications therefore resume on time even if the command that ends the pause
+is delayed.
 """
 
 from __future__ import annotations
@@ -16,14 +17,19 @@ from tocsin_node.core.rules import holds
 from tocsin_node.core.silence import PauseTimes
 from tocsin_node.core.store.state import State
 
-CATCH_UP_MS = 60_000  # for a job without deadlines
+# After a silent pause, a job has time to catch up before it is reported as late. That time is its
+# shortest deadline, up to `CATCH_UP_MS_MAX`, or `CATCH_UP_MS` if it has no deadline.
+CATCH_UP_MS = 60_000
 CATCH_UP_MS_MAX = 600_000
 
 _Paused = TypeVar("_Paused", PauseTimes, ScopeLimits)
 
 
 def paused(record: _Paused, now_ms: int, *, silent_until_ms: int) -> _Paused:
-    """The record after a pause that replaces any earlier one. With 0, the pause is not silent."""
+    """Returns `record` updated for a new pause, which replaces any earlier one.
+
+    If `silent_until_ms` is 0, the new pause is not silent, and an earlier silent pause ends now.
+    """
     return replace(record, silent_until_ms=silent_until_ms or min(record.silent_until_ms, now_ms))
 
 
@@ -72,19 +78,23 @@ def excuses_delay(state: State, job: Job, now_ms: int) -> bool:
 
 
 def excuses_skip(state: State, job: Job, nominal_ms: int) -> bool:
-    """Whether a silent pause accounts for an occurrence that is being skipped."""
+    """Whether to omit the `overdue` event of a skipped occurrence because of a silent pause."""
     return nominal_ms <= _end_ms(state, job) or excuses_delay(state, job, state.time_ms)
 
 
 def resume_time_ms(state: State, job: Job) -> int:
-    """When the job, its queue or its namespace was last resumed; now, if one still holds it."""
+    """When the job, its queue or its namespace was last resumed; 0 if none is on record.
+
+    Returns the current time if a pause of any of the three still keeps the job's runs from
+    starting.
+    """
     if holds.is_holding(state, job.name) or any(gate.paused for gate in _gates(state, job)):
         return state.time_ms
     return max((each.resume_time_ms for each in _records(state, job)), default=0)
 
 
 def _may_run(state: State, job: Job, now_ms: int, until_ms: int) -> bool:
-    """Whether a run of the job may execute by `until_ms`. A pause whose time is up is ignored."""
+    """Whether a run of the job may execute by `until_ms`. Pauses that have expired are ignored."""
     if any(gate.paused and not 0 < gate.until_ms <= now_ms for gate in _gates(state, job)):
         return False
     pause = state.pauses.get(job.name)

@@ -35,9 +35,12 @@ from tocsin_node.core.rules import hosts, notifications
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
-# Limit on the runs that one part of a batch creates or cancels. A single command may exceed it.
+# The most runs that one log entry of a split batch creates or cancels. A single command is never
+# split, so it may exceed this.
 PART_RUNS = 1_000
-FREE_RUNS = 4  # `is_heavy` allows a batch to create or cancel this many runs, plus one per command.
+# A batch is heavy (see `is_heavy`) if it creates or cancels more than this many runs plus one per
+# command.
+FREE_RUNS = 4
 _ENDINGS = (Complete, Expire, FailUnmet, Lapse, Release)
 _Deciding = Fire | SettleJob | UpdateJob | PauseJob | ResumeJob | ReplanJob
 _MAY_DECIDE = Fires | ApplyJobs | _Deciding
@@ -88,9 +91,10 @@ def split(state: State, batch: Batch) -> Iterator[Batch]:
 
 
 def cancellable(state: State, runs: Sequence[str]) -> tuple[str, ...]:
-    """Returns as many of the first runs as one command may cancel, and always at least one.
+    """Returns the longest prefix of `runs` that one command may cancel, but at least one run.
 
-    Cancelling a run can create a run of each dependent job, and `PART_RUNS` limits their total.
+    Cancelling a run can create a run of each job that runs `after` its job. `PART_RUNS` limits the
+    total of those new runs.
     """
     total = 0
     for at, run in enumerate(runs):
@@ -178,7 +182,10 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
 
 
 def _covered(state: State, child: Run) -> int:
-    """An upper bound on the earlier parents that wait for this child's result (see children.py)."""
+    """An upper bound on the number of earlier parents that wait for this child's result.
+
+    A parent waits for it if the parent's own child on that host was coalesced into this one.
+    """
     if child.covers_count <= 1 or not hosts.is_on_schedule(child):
         return 0
     return max(0, min(child.covers_count, state.run_indexes[child.job].held) - 1)

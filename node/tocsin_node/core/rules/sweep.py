@@ -1,7 +1,8 @@
-"""The progress of a request that cancels or retries runs by filter.
+"""The progress of a request that cancels or retries all runs that match a filter.
 
-Such a request is applied by several commands, each for some of the runs. Only its counts are
-stored, under its request id. `runs.concerns` tells from a run itself whether it is still to do.
+Such a request is applied by several commands, each for some of the runs. Only the request's counts
+are stored, under its request id. No list of runs is needed, because `runs.concerns` can tell from a
+run's own state whether the request has yet to change it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Sweep:
     matched_count: int = 0
     changed_count: int = 0
     done: bool = False
-    # The record came with a move, and counts another shard's work.
+    # True if a namespace's move copied this record from another shard, which did the counted work.
     is_copy: bool = field(default=False, repr=False)
 
     @classmethod

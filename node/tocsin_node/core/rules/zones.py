@@ -28,8 +28,8 @@ from tocsin_node.core.rules import bulk
 from tocsin_node.core.store.history import put_calendar
 from tocsin_node.core.store.state import State
 
-ZONES_MAX = 1_000  # tzdata has about 600
-RULES_MAX = 4  # stored versions of one zone's rules
+ZONES_MAX = 1_000  # the most time zones that the cluster stores; tzdata has about 600
+RULES_MAX = 4  # how many versions of one zone's rules are kept
 RULES_BYTES_MAX = 64 * 1024  # the size limit for one version of one zone's rules
 FIXED = ("UTC", "Etc/UTC")  # zones whose rules never change
 
@@ -91,7 +91,8 @@ def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
 def set_zones(state: State, command: SetZones) -> Result:
     """Stores time zone rules.
 
-    A zone that had no rules uses them at once. Any other zone switches to them in `begin_tzdata`.
+    A zone that had no stored rules uses the new rules at once. Any other zone keeps its current
+    rules until `begin_tzdata` switches it.
     """
     for rules in command.rules:
         named = rules.key, rules.release
@@ -139,7 +140,10 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
 
 
 def _catches_up(state: State, command: BeginTzdata) -> bool:
-    """Whether a command applies the current release again, to rules from another shard."""
+    """Whether a command repeats the update to the tzdata release that this shard already uses.
+
+    A repeat is allowed because rules that came from another shard can be of a different release.
+    """
     is_again = command.before == command.release and bool(command.zones)
     return state.schema >= 7 and is_again and not is_updating(state)
 
@@ -158,10 +162,10 @@ def rules_in_use(state: State, spec: JobSpec) -> Iterator[tuple[str, str]]:
 
 
 def waits_for_rules(state: State, job: Job, *, zones: Container[str], release: str) -> bool:
-    """Whether a job still uses older rules for a zone that a release changes.
+    """Whether a job still uses older rules for a time zone that a tzdata release changes.
 
     Args:
-        zones: those whose rules the release changes.
+        zones: the time zones whose rules `release` changes.
     """
     spec = job.template
     for schedule in spec.schedules:
