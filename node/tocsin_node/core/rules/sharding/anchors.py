@@ -4,9 +4,9 @@ That shard sees all the queue's grants, so it can enforce the limit alone. The h
 namespace as the queue's "anchor", and copies that choice to all shards. Only the shard that owns
 the anchor lets a further namespace use the queue, so the limit moves along with the anchor.
 
-To choose an anchor, home first closes the queue to further namespaces. Once every shard has applied
-that, each shard's list of namespaces that use the queue can only shrink. Home then reads the lists,
-picks the anchor and opens the queue again.
+To choose an anchor, the home shard first closes the queue, so that no further namespace can start
+using it. Once every shard has applied that, each shard's list of namespaces that use the queue can
+only shrink. The home shard then reads the lists, picks the anchor and opens the queue again.
 """
 
 from __future__ import annotations
@@ -25,18 +25,22 @@ from tocsin_node.core.store.state import State
 
 
 def users(state: State, queues: Iterable[str]) -> dict[str, set[str]]:
-    """By queue, the namespaces of this shard with a job or an unfinished run in it."""
+    """Maps each queue to this shard's namespaces that have a job or an unfinished run in it."""
     found: dict[str, set[str]] = {queue: set() for queue in queues}
     deque(find_users(state, found), maxlen=0)
     return found
 
 
 def find_users(state: State, found: dict[str, set[str]]) -> Iterator[None]:
-    """Fills in `users` for the queues in `found`, in short steps."""
+    """For each queue in `found`, adds the namespaces with a job or an unfinished run in it.
+
+    Yields after each short step, so that the caller can let other tasks run.
+    """
     for queue, names in found.items():
         names.update(state.links.queue_jobs.get(queue, ()))
         yield
-    # Only a run of an older job version can be in a different queue from its job.
+    # A run can be in a different queue from its job only if it belongs to an older version of the
+    # job. So scan the runs only if an older version used one of these queues.
     for past in list(state.versions.each()) if found else ():
         if past.spec.queue in found:
             for run in map(state.runs.get, [*state.unfinished(), *state.families.started]):
@@ -72,14 +76,19 @@ def use_refusal(state: State, namespace: str, queue: str) -> Rejected | None:
 
 
 def gate_refusal(state: State, command: c.Command) -> Rejected | None:
-    """Rejects a queue change outside home, or a limit on a queue that has no anchor yet."""
+    """Rejects a change to a queue's settings that this shard may not make now.
+
+    Only the home shard may change a queue. Before the queue gets its first limit, it must have an
+    open `Anchor`, the record that decides which shard may use the queue.
+    """
     if not isinstance(command, c.SetGate | c.PauseGate | c.DeleteGate):
         return None
     if command.kind is not ScopeKind.QUEUE:
         return None
     if state.sharding.shard_id != HOME:
         if isinstance(command, c.PauseGate) and command.until_ms and not command.paused:
-            # Any shard may end a pause whose time is up, so that it ends even while home is down.
+            # Any shard may end a pause that has expired, so that the pause ends even while the home
+            # shard is down.
             return None
         return not_home(command.name)
     if isinstance(command, c.SetGate) and (command.max_held or command.rate_runs):
@@ -97,7 +106,10 @@ def gate_changed(state: State, command: c.SetGate | c.DeleteGate) -> None:
 
 
 def anchor_all(state: State) -> None:
-    """Gives each limited queue an anchor. Called while home is still the only shard."""
+    """Gives each queue that has a limit an `Anchor`, which ties the queue to one namespace.
+
+    Call this while the home shard is still the only shard.
+    """
     queues = [name for kind, name in state.gates if kind is ScopeKind.QUEUE]
     for queue, names in users(state, (name for name in queues if is_limited(state, name))).items():
         state.sharding.put(Anchor(queue, min(names, default="")))

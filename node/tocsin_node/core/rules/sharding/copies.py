@@ -1,7 +1,7 @@
 """The tables that the home shard copies into every other shard's log, and how a shard stores them.
 
-To copy another table, add it to `TABLES`. Its records must be immutable objects, and the result of
-`marker` must change whenever one is added, replaced or removed.
+To copy another table, add it to `_TABLES`. Its records must be immutable objects, and the result of
+`marker` must change whenever a record is added, replaced or removed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tocsin_node.core.store.state import State
 
 
 class Table(NamedTuple):
-    """One copied table.
+    """A table that the home shard copies to every other shard.
 
     Attributes:
         rows: returns the records by key: the originals on the home shard, or the copy on another.
@@ -84,7 +84,7 @@ _TABLES = (
         bool,
         lambda state: {"closed": True} if state.access.is_admin_closed else {},
         lambda state, closed: state.access.close_admin_namespace(state.index),
-        lambda state, key: None,  # The namespace is never opened again.
+        lambda state, key: None,  # The admin namespace is never reopened.
     ),
     Table("subscriptions", Job, relay.rows, put_copy, drop_copy),
     Table(
@@ -102,7 +102,8 @@ _TABLES = (
         lambda state, key: state.sharding.directory.pop(key, None),
     ),
     Table("hosts", Host, seeds.host_rows, seeds.put_host, seeds.remove_host),
-    # "tzdata" must precede "zones", because a shard takes the release only while it has no zones.
+    # "tzdata" must precede "zones", because a shard adopts the home shard's tzdata release only
+    # while it has no time zones stored.
     Table("tzdata", str, seeds.release_rows, seeds.put_release, lambda state, key: None),
     Table("zones", ZoneRules, seeds.zone_rows, seeds.put_zone, lambda state, key: None),
     Table("queues", ScopeLimits, _queues, put_settings, _remove_queue),
@@ -155,7 +156,7 @@ TABLES: Mapping[str, Table] = {table.name: table for table in _TABLES}
 
 
 def marker(state: State) -> object:
-    """A value that changes whenever a log entry of the home shard may have changed these tables."""
+    """A value that changes whenever the home shard may have changed one of the copied tables."""
     access = state.access
     return (
         access.changed_index,
@@ -173,7 +174,7 @@ def decode_row(table: str, data: bytes) -> Any:
 
 
 def copy_rows(state: State, command: CopyRows) -> Result:
-    """Applies changed rows to this shard's copy of the tables.
+    """Applies changed rows to this shard's copy of the home shard's tables.
 
     The command is rejected if the copy has changed since the sender read it, so that a delayed
     command cannot undo newer changes.

@@ -46,7 +46,7 @@ def placement_refusal(state: State) -> Rejected | None:
 
 
 def begin(state: State, command: BeginExclusive) -> Result:
-    """Takes or renews the lock. The result is `repeated` if the caller already held it."""
+    """Takes or renews the lock. The result's `repeated` is True if the caller already held it."""
     if state.sharding.shard_id or command.kind is ExclusiveKind.MOVE:
         return Rejected(Reason.SHARD_REFUSED, f"this shard cannot record a {command.kind}")
     held = current(state)

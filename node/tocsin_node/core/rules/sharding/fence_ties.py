@@ -2,11 +2,12 @@
 
 With authentication (`auth:` in the cluster file), a namespace may use fences whose names start with
 a prefix granted to it. Namespaces whose prefixes overlap must share a shard. The home shard checks
-this when it grants a prefix or assigns a namespace to a shard. A fence whose prefix has changed
-hands ties its last user to the new holders until it expires.
+this when it grants a prefix or assigns a namespace to a shard. If a prefix is taken from one
+namespace and granted to another, the two must share a shard until the fences that the first one
+last advanced under that prefix expire.
 
 Without authentication, a fence is stored in the shard of the namespace that its name starts with,
-or else in the home shard. It ties that namespace to all that have advanced it.
+or else in the home shard. Every namespace that has advanced the fence must be in that shard too.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from tocsin_node.core.rules.sharding import ownership
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 
-EARLIER_MAX = 1_000  # namespaces remembered for one fence; the most recent are kept
+EARLIER_MAX = 1_000  # how many of the namespaces that recently advanced a fence are remembered
 _NAMESPACE = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 
@@ -35,7 +36,10 @@ class Tie(NamedTuple):
 
 
 def tie_refusal(problem: str, namespace: str, shard: int) -> Rejected:
-    """Returns the error for a write that would tie two shards, with a move that would allow it."""
+    """Returns the error for a write that needs two namespaces of different shards to share one.
+
+    The message suggests the fix: moving `namespace` to `shard`.
+    """
     message = f"{problem}; to allow this, run `tocsin shard move {namespace} --to {shard}`"
     return Rejected(Reason.SHARDS_TIED, message, {"namespace": namespace, "shard": str(shard)})
 
@@ -66,7 +70,11 @@ def advance_refusal(state: State, command: AdvanceFence) -> Rejected | None:
 
 
 def earlier_users(state: State, fence: Fence, run: str) -> tuple[tuple[str, int], ...]:
-    """`Fence.earlier` once a run has advanced a live fence."""
+    """Returns the new value of `Fence.earlier` for when `run` advances an unexpired fence.
+
+    The value lists the other namespaces that have advanced the fence, each with the time at which
+    its advance expires.
+    """
     if state.schema < 7 or state.access.enabled:
         return ()
     left_out = namespace_of(run), _named(fence.resource)
@@ -81,10 +89,14 @@ def _users(state: State, fence: Fence) -> Iterator[tuple[str, int]]:
 
 
 class Pin(NamedTuple):
-    """A namespace uses a fence that is at home because its name begins with no namespace in use.
+    """A namespace's use of a fence that ties the namespace to the home shard.
+
+    The fence is stored in the home shard because its name does not begin with a namespace that has
+    jobs.
 
     Attributes:
-        is_movable: the name begins with a valid namespace name, so a move can take the fence along.
+        is_movable: whether the fence's name begins with a valid namespace name, so that a move can
+            take the fence to another shard.
     """
 
     namespace: str
@@ -93,7 +105,10 @@ class Pin(NamedTuple):
 
 
 def pins(state: State) -> Iterator[Pin | None]:
-    """Yields None where the caller may pause. Call this only on the home shard."""
+    """Yields each use of a fence that ties a namespace to the home shard. Call this only there.
+
+    Also yields None after each fence, so that the caller can let other tasks run.
+    """
     for fence in () if state.access.enabled else list(state.fences.values()):
         keeper = _named(fence.resource)
         if state.sharding.holds(keeper) and not state.jobs_by_namespace.get(keeper):
@@ -120,7 +135,9 @@ def _handovers(state: State) -> Iterator[Tie | None]:
     )
     for fence in list(state.fences.values()):
         user, resource = namespace_of(fence.run), fence.resource
-        # If the user may still advance the fence, its prefix overlaps those of the other holders.
+        # `user` is the namespace that last advanced the fence. If `user` is still allowed to
+        # advance it, its prefix overlaps those of any other namespaces that are allowed to, so
+        # `overlaps` already yields those ties.
         if fence.end_time_ms > state.time_ms and not state.access.policy(user).allows_fence(
             resource
         ):
@@ -130,7 +147,7 @@ def _handovers(state: State) -> Iterator[Tie | None]:
 
 
 class Holders:
-    """Finds namespaces by their fence prefixes, given pairs of a prefix and a namespace."""
+    """Finds the namespaces that may use a fence, given (fence prefix, namespace) pairs."""
 
     def __init__(self, grants: Iterable[tuple[str, str]]) -> None:
         self._by_prefix: dict[str, list[str]] = defaultdict(list)
@@ -145,7 +162,10 @@ class Holders:
 
 
 def inherited_from(state: State, namespace: str) -> Iterator[str]:
-    """Yields the last users of this shard's live fences that a namespace's prefixes cover."""
+    """Yields the namespace that last advanced each fence under a prefix granted to `namespace`.
+
+    Only this shard's unexpired fences are considered.
+    """
     prefixes = state.access.policy(namespace).fence_prefixes
     for fence in state.fences.values() if prefixes and state.access.enabled else ():
         if fence.resource.startswith(prefixes) and fence.end_time_ms > state.time_ms:
@@ -153,7 +173,10 @@ def inherited_from(state: State, namespace: str) -> Iterator[str]:
 
 
 def ties(state: State) -> Iterator[Tie | None]:
-    """Yields None where the caller may pause."""
+    """Yields each pair of namespaces that must share a shard because of fences.
+
+    Also yields None at intervals, so that the caller can let other tasks run.
+    """
     yield from overlaps(state.access.namespaces.values())
     if state.schema >= 7:
         yield from _handovers(state) if state.access.enabled else _shared_names(state)
@@ -226,7 +249,10 @@ def _has_data(state: State, namespace: str) -> bool:
 
 
 def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected | None:
-    """Rejects policies whose fence prefixes would tie two shards. Runs on the home shard."""
+    """Rejects policies that give overlapping fence prefixes to namespaces in different shards.
+
+    Call this only on the home shard.
+    """
     after = list(overlaps(policies))
     before = groups(overlaps(state.access.namespaces.values()))
     grouped, checked = groups(after), set[str]()

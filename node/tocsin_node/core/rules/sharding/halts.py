@@ -14,7 +14,8 @@ from tocsin_node.core.movement import Step
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Halt
 
-HALTS_MAX = 16  # halts kept per namespace; older ones no longer extend any deadline
+# How many halts are kept for each namespace. Older halts no longer extend any deadline.
+HALTS_MAX = 16
 _HALTED = (Step.QUIET, Step.SEALED)
 
 
@@ -32,7 +33,10 @@ def excuse(state: State, namespace: str, from_ms: int) -> None:
 
 
 def _halts(state: State, name: str, now_ms: int = 0) -> tuple[Halt, ...]:
-    """Returns the halts of a job's or run's namespace, including one that is still going on."""
+    """Returns the intervals in which moves kept a job's or run's namespace from starting runs.
+
+    If a move is stopping the namespace now, the last interval ends at the current time.
+    """
     departure = state.moves.departure
     if departure is None and not state.transfers.halts:
         return ()
@@ -44,16 +48,20 @@ def _halts(state: State, name: str, now_ms: int = 0) -> tuple[Halt, ...]:
 
 
 def last_end_ms(state: State, name: str) -> int:
-    """When the last halt of a job's or run's namespace ended; 0 if there was none.
+    """When a job's or run's namespace last resumed after a move had stopped it; 0 if never.
 
-    Anything that the job or run did before then may have happened on another shard.
+    Anything that the job or run did before that time may have happened on another shard.
     """
     past = state.transfers.halts.get(namespace_of(name))
     return past[-1][1] if past else 0
 
 
 def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
-    """Returns `from_ms + length_ms`, extended by the halts of a job's or run's namespace."""
+    """Returns the deadline `from_ms + length_ms` for the job or run `name`.
+
+    Time in which a move kept the namespace from starting runs does not count, so it extends the
+    deadline.
+    """
     end_ms = from_ms + length_ms
     for first_ms, last_ms in _halts(state, name):
         if first_ms <= end_ms and last_ms > from_ms:
@@ -64,7 +72,8 @@ def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
 def with_grace(state: State, job: Job, now_ms: int) -> Job:
     """Returns a temporary copy of the job, with `misfire_grace` extended by recent halts.
 
-    The leader uses the copy to decide due occurrences, so that a halt does not make them misfires.
+    A halt is an interval in which a move kept the job's namespace from starting runs. The leader
+    uses the copy to decide due occurrences, so that a halt does not make them misfires.
     """
     start_ms = plain_ms = now_ms - job.template.misfire_grace_ms
     for first_ms, last_ms in reversed(_halts(state, job.name, now_ms)):
@@ -76,10 +85,11 @@ def with_grace(state: State, job: Job, now_ms: int) -> Job:
 
 
 def causes_overlap(state: State, job: str, due_ms: int, others: Iterable[Run]) -> bool:
-    """Whether a halt may be the only reason that a job is still busy when an occurrence is due.
+    """Whether a move may be the only reason that a job is still busy when an occurrence is due.
 
-    A halt delays runs by at most its own length. So after a halt of one minute, this can be true
-    only for occurrences due during the halt or in the minute after it.
+    A move halts a namespace for a while, which delays its runs by at most that long. So after a
+    halt of one minute, this can be true only for occurrences due during the halt or in the minute
+    after it.
 
     Args:
         others: the job's runs that are leased or wait for a retry.
@@ -93,5 +103,5 @@ def causes_overlap(state: State, job: str, due_ms: int, others: Iterable[Run]) -
 def _is_delayed(run: Run, halted_ms: int, due_ms: int) -> bool:
     if run.lease is not None:
         return run.lease.grant_time_ms >= halted_ms
-    # If the retry was not ready by `due_ms`, its backoff delayed it, not the halt.
+    # If the retry was not ready by `due_ms`, it was delayed by its own backoff, not by the move.
     return run.ready_time_ms <= due_ms

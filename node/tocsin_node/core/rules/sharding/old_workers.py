@@ -10,10 +10,11 @@ from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.store.state import State
 
-RENEW_MS = DAY_MS  # how often the record of a queue that is still served is renewed
+# How often a queue's record is renewed while a worker without shard support serves the queue.
+RENEW_MS = DAY_MS
 KEPT_MS = 30 * DAY_MS + RENEW_MS
 QUEUES_MAX = 10_000  # further queues are not recorded until others have expired
-BATCH_MAX = 200  # queues in one command
+BATCH_MAX = 200  # the most queues that one command records
 
 
 def old_worker_queues(state: State) -> set[str]:

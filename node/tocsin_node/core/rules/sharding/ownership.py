@@ -69,7 +69,10 @@ def _starts_parent(state: State, command: c.Command) -> bool:
 def apply_group(
     state: State, group: Group, rule: Callable[[State, Any], list[Result]]
 ) -> list[Result]:
-    """Applies the items of a group that this shard may apply, and rejects the others."""
+    """Applies a batch of similar commands, and returns a result for each.
+
+    Commands for a namespace that is moving or that this shard does not own are rejected one by one.
+    """
     is_stopped = isinstance(group, _STOPPED_BY_QUIET)
     find, active = state.sharding.ownership.get, Phase.ACTIVE
     refused = {

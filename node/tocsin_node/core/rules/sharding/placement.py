@@ -25,9 +25,10 @@ _CREATING = (CreateJob, CreateJobs, ApplyJobs, SetCalendar, SetGate, PauseGate)
 
 
 def place_namespace(state: State, command: PlaceNamespace) -> Result:
-    """Assigns a namespace to a shard, and returns the placement.
+    """Assigns a namespace to a shard, and returns the `Placement`.
 
-    It can differ from the requested shard if the namespace, or one tied to it, already has a shard.
+    The assigned shard can differ from the requested one if the namespace, or a namespace tied to
+    it, already has a shard.
     """
     sharding, namespace = state.sharding, command.namespace
     if sharding.shard_id != HOME:
@@ -63,7 +64,8 @@ def _choose(state: State, command: PlaceNamespace) -> int | Rejected:
 
 def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
     groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
-    # Sorted, because a replica that loaded a snapshot may store the fences in another order.
+    # Sort the namespaces so that all replicas choose the same shard. A replica that loaded a
+    # snapshot may store the fences in another order.
     users = sorted(set(fence_ties.inherited_from(state, namespace))) if state.schema >= 7 else []
     for other in (*groups.get(namespace, ()), *users):
         if fence_ties.is_moving(state, other):
@@ -98,7 +100,8 @@ def adopt_namespace(state: State, command: AdoptNamespace) -> Result:
     if namespace in sharding.ownership or sharding.shard_id == HOME:
         return ownership.refusal(state, namespace) or Applied(repeated=True)
     sharding.put(Ownership(namespace, command.epoch, Phase.ACTIVE))
-    # `epoch` is a log index of the home shard. Make this shard's later indexes higher, so that a
-    # watch of the namespace that began on the home shard can resume here from its revision.
+    # `epoch` is the index of the home shard's log entry that assigned the namespace. Make this
+    # shard's later indexes higher than that. A client that began watching the namespace on the home
+    # shard can then resume here from its last revision.
     sharding.raise_index(command.epoch)
     return Applied()

@@ -1,9 +1,10 @@
-"""Carries the events of other shards to the subscriptions to all namespaces, which are at home.
+"""Forwards events to the home shard, which stores the subscriptions that watch all namespaces.
 
-Home copies those subscriptions to every shard (see copies.py). A shard selects events for a copy as
-for its own subscriptions, and queues them in its outbox in the entry that causes them. Its leader
-sends them to home, which skips the positions that it has already received. Only then are they
-removed from the outbox, so each event is delivered once, whichever leader changes.
+The home shard copies those subscriptions to every other shard (see copies.py). When an event on
+another shard matches a copy, the log entry that causes the event adds it to that shard's outbox.
+The shard's leader sends the outbox to the home shard, which skips any events that it has already
+received. An event leaves the outbox only after the home shard has it, so each is delivered once,
+even if either shard changes its leader.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ from tocsin_node.core.store.state import State
 
 
 def originals(state: State) -> list[Job]:
-    """The records that home must copy. There are none in another shard, or without shards."""
+    """Returns the subscriptions to all namespaces, which the home shard copies to other shards.
+
+    The list is empty on any other shard, and in a cluster without shards.
+    """
     names = state.access.all_watchers if state.sharding.is_sharded else ()
     return [state.jobs[name] for name in names]
 
@@ -33,7 +37,10 @@ def rows(state: State) -> Mapping[str, Job]:
 
 
 def receive(state: State, command: RelayEvents) -> Result:
-    """Delivers a shard's events, even to a subscription that was paused after they happened."""
+    """Delivers the events that another shard has forwarded, skipping those already received.
+
+    An event is delivered even if its subscription was paused after the event happened.
+    """
     received = state.relay.received
     for each in command.events:
         if each.position <= received.get(command.shard, (0, 0)):
@@ -50,7 +57,11 @@ def receive(state: State, command: RelayEvents) -> Result:
 
 
 def confirm(state: State, command: ConfirmRelayed) -> Result:
-    """Removes what home has received, and queues the counts of the events that had no room."""
+    """Removes from this shard's outbox the events that the home shard has received.
+
+    If events were dropped because the outbox was full, their count for each subscription is then
+    added to the outbox, so that the home shard can record it.
+    """
     relay = state.relay
     while relay.outbox and relay.outbox[0].position <= command.position:
         relay.outbox.popleft()

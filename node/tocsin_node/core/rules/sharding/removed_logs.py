@@ -1,4 +1,4 @@
-"""Keeps the access logs of removed shards in the home shard, with their own sequence numbers."""
+"""Keeps the access logs of removed shards in the home shard. Events keep their sequence numbers."""
 
 from __future__ import annotations
 
@@ -6,11 +6,16 @@ from tocsin_node.core.command import KeepEvents
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.store.state import State
 
-KEPT_MAX = 300_000  # events of all removed shards together; one shard's full log fits
+# The most access log events that are kept for all removed shards together. That is enough for one
+# shard's full log.
+KEPT_MAX = 300_000
 
 
 def keep_events(state: State, command: KeepEvents) -> Result:
-    """Appends the events that are new. Beyond the limit, the longest log loses its oldest."""
+    """Stores access log events of a shard that is being removed, skipping those already stored.
+
+    Above `KEPT_MAX` events in total, the oldest events of the longest stored log are evicted.
+    """
     access = state.access
     for event in command.events:
         if event.sequence > access.last_kept(command.shard):

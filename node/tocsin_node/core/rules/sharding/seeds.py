@@ -1,10 +1,11 @@
-"""Gives a shard what home knows of hosts and time zones, without undoing what it knows itself.
+"""Merges the home shard's records of hosts and time zones into another shard's own records.
 
-Unlike the other copied tables, these also change through the shard's own log: workers join every
-shard, and each shard applies a tzdata update itself.
+The other tables that the home shard copies (copies.py) simply replace a shard's records. These must
+be merged, because they also change through the shard's own log: workers join every shard, and each
+shard applies a tzdata update itself.
 
-Home offers the rows from schema 7 on. Every node can read them by then, so a shard accepts them
-even if its own schema has yet to follow.
+The home shard sends these records once it has reached schema 7. Every node can read them by then,
+so a shard accepts them even if it has not reached schema 7 itself.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ def host_rows(state: State) -> Mapping[str, Host]:
 
 
 def put_host(state: State, row: Host) -> None:
-    """Merges home's record of a host. A revision of 0 marks a host that only home has seen."""
+    """Merges the home shard's record of a host into this shard's roster.
+
+    A stored host with a `revision` of 0 was only copied from the home shard, and has never joined
+    this shard itself.
+    """
     own = state.roster.hosts.get((row.queue, row.name))
     if own is None:
         if hosts.cannot_join(state, JoinHost(row.name, (row.queue,), row.principal, ())) is None:
@@ -34,7 +39,7 @@ def put_host(state: State, row: Host) -> None:
     if not own.revision:
         merged = replace(row, missed=own.missed)
     elif own.absent_since_ms and not 0 < row.absent_since_ms <= own.absent_since_ms:
-        # Home has seen the host more recently.
+        # This shard has marked the host as absent, but the home shard has seen it more recently.
         absent_since_ms = row.absent_since_ms or own.absent_since_ms
         merged = replace(merged, labels=row.labels, absent_since_ms=absent_since_ms)
     state.roster.put(merged)
@@ -52,7 +57,7 @@ def release_rows(state: State) -> Mapping[str, str]:
 
 
 def put_release(state: State, release: str) -> None:
-    if not state.zones:  # nothing has been planned with the shard's own release
+    if not state.zones:  # no schedule uses this shard's own tzdata release yet
         state.tzdata = release
 
 

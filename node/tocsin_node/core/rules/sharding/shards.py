@@ -1,4 +1,4 @@
-"""Adds shards and changes their state. Home decides, and the other shards copy its list."""
+"""Adds shards and changes their state. The home shard decides; other shards copy its list."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def found_shard(state: State, command: FoundShard) -> Result:
 
 
 def merge_shard(state: State, shard: Shard) -> None:
-    """Stores the home shard's record of a shard, unless that would not advance its known state."""
+    """Stores the home shard's record of a shard, if that shard is new or its state has advanced."""
     known = state.sharding.shards.get(shard.id)
     if known is None or _ORDER.index(known.state) < _ORDER.index(shard.state):
         state.sharding.put(shard)

@@ -1,7 +1,7 @@
 """Finds the namespaces that must share a shard, and rejects writes that would tie two shards.
 
-Namespaces are tied by `after` and `needs`, by a queue with a limit (see anchors.py), and by
-fences (see fence_ties.py). Calendars, subscriptions and concurrency keys never leave a namespace.
+Namespaces are tied by `after` and `needs`, by a queue with a limit (see anchors.py), and by fences
+(see fence_ties.py). Calendars, subscriptions and concurrency keys create no ties.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tocsin_node.core.store.state import State
 
 
 class Ties:
-    """The ties between this shard's namespaces. Exhaust `scan` before asking about them."""
+    """The ties between this shard's namespaces. Iterate `scan` to its end before querying them."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -29,13 +29,16 @@ class Ties:
 
     @classmethod
     def scanned(cls, state: State) -> Ties:
-        """Finds the ties without a pause."""
+        """Returns a `Ties` whose scan is complete. Other tasks cannot run during the scan."""
         ties = cls(state)
         deque(ties.scan(), maxlen=0)
         return ties
 
     def scan(self) -> Iterator[None]:
-        """Finds the ties in short steps. It sees every tie that lasts until the last step."""
+        """Finds the ties, yielding after each short step so that other tasks can run.
+
+        The state may change between steps. Any tie that exists throughout the scan is found.
+        """
         for tie in _ties(self._state):
             if tie is not None:
                 self._neighbours[tie.one].append((tie.other, tie.reason))
@@ -55,8 +58,9 @@ class Ties:
                 if other not in found:
                     found[other] = reason
                     queue.append(other)
-        # Leave out tied namespaces that this shard does not have. One that was granted a fence
-        # prefix may have no shard yet; it will later be assigned to the shard of its ties.
+        # Leave out tied namespaces that this shard does not have. For example, a namespace that was
+        # granted a fence prefix may have no shard yet. It will later be assigned to the shard of
+        # the namespaces that it is tied to.
         holds = self._state.sharding.holds
         return {name: why for name, why in found.items() if not why or holds(name)}
 
@@ -71,15 +75,24 @@ class Ties:
 
 
 def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
-    """`Ties.tied`, without a pause."""
+    """Returns the given namespaces and all that must move with them; see `Ties.tied`.
+
+    This scans for ties without letting other tasks run.
+    """
     return Ties.scanned(state).tied(namespaces)
 
 
 def _ties(state: State) -> Iterator[Tie | None]:
-    """Yields None between ties, so that the caller can pause. The state may change meanwhile."""
+    """Yields every tie between this shard's namespaces.
+
+    Also yields None at intervals, so that the caller can let other tasks run. The state may change
+    at any yield.
+    """
     for one, other in list(state.links.pairs):
         yield Tie(one, other, f"a job of {one} depends on a job of {other}")
-    # A record moves with its first job, and the runs of its other jobs need it until they end.
+    # A backfill or repair has a `Rerun` record, which moves between shards with the first job that
+    # it lists. The runs of its other jobs read that record until they end, so their namespaces must
+    # stay in the same shard until then.
     for rerun in list(state.reruns.values()):
         first, kind = rerun.jobs[0].job, "repair" if rerun.is_repair else "backfill"
         for job in (part.job for part in rerun.jobs):
@@ -120,7 +133,11 @@ def shard_for(
 
 
 def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Why this shard cannot store a definition, because of what it shares with other namespaces."""
+    """Why this shard cannot store a job definition; None if it can.
+
+    It cannot if the job's upstream jobs, or the limit on the job's queue, belong to another shard
+    or are moving.
+    """
     if not state.sharding.is_sharded:
         return None
     for job in foreign_jobs(name, spec):

@@ -24,7 +24,8 @@ def namespaces(state: State, command: c.Command | Group) -> Collection[str]:
     found = names(state, command)
     may_be_one = len(found) > 1 and namespace_of(found[0]) == namespace_of(found[-1])
     if may_be_one and namespace_of(min(found)) == namespace_of(max(found)):
-        # The lowest and the highest name are in one namespace, so all the names are.
+        # Names begin with their namespace. The first and last name in sort order have the same
+        # namespace, so all the names do, and one name is enough.
         found = found[:1]
     return dict.fromkeys([name.partition("/")[0] for name in found])
 
@@ -82,7 +83,7 @@ NAMES: dict[type, _Names] = {
     c.ApplyJobs: _batch,
     c.SendWithheld: lambda state, command: [command.job] if command.job else (),
     c.ReportIncident: lambda state, command: [namespace for namespace, _ in command.parts],
-    # These concern the shard as a whole.
+    # These commands touch no namespace, because they concern the shard as a whole.
     **_rows(
         lambda state, command: (),
         *(c.BeginTerm, c.ClockBase, c.UseSchema, c.SetByteLimits, c.BeginIncarnation),
