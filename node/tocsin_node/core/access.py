@@ -11,11 +11,11 @@ ROOT = "root"  # the principal that root tokens (`auth.admins` in the cluster fi
 ADMIN_NAMESPACE = "admin"  # holds the subscriptions to all namespaces
 TOKEN_ID_LENGTH = 16
 SIGNED_IN_PREFIX = "oidc:"  # begins the name of each single sign-on principal
-# In a `Binding` condition, this matches a namespace name in the claim's value. The binding's roles
-# can then use that name.
+# A `Binding` condition can have this placeholder in its value, as in `team-{namespace}`. It matches
+# a namespace name in the ID token's claim, and the binding's roles can use that name.
 PLACEHOLDER = "{namespace}"
-# Used as a claim name in a `Binding`, this stands for the claim in which the issuer lists a user's
-# groups.
+# The claim name that a `Binding` uses to mean "the claim in which the issuer lists a user's
+# groups".
 GROUP = ""
 
 
@@ -45,9 +45,12 @@ class Token(Record, frozen=True):
     # If this token belongs to a login session, the id of the token that was used to log in.
     parent: str = ""
     revoked: bool = False
-    suspended: bool = False  # set by a restore; cleared when the token is applied again
-    # Set if `ApplyAccess.prune` revoked the token: until when it can be reinstated, and the roles
-    # that its principal had, in case the principal was pruned too.
+    # A restore from a backup suspends every token, because it may have been revoked since the
+    # backup. Listing the token in `ApplyAccess` makes it valid again.
+    suspended: bool = False
+    # These two fields are set if `ApplyAccess.prune` revoked the token. They hold the time until
+    # which the revocation can be undone, and the principal's roles, which are needed if the
+    # principal was removed too.
     reinstate_until_ms: Annotated[int, Since(6)] = 0
     pruned_roles: Annotated[tuple[str, ...], Since(6)] = ()
 
@@ -137,7 +140,7 @@ class SignInSession(Record, frozen=True):
 
 
 class Actor(Record, frozen=True):
-    """Who sent a request, and through which RPC."""
+    """The principal and token that sent a request. `action` names the RPC that was called."""
 
     principal: str
     token_id: str

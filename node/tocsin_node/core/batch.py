@@ -1,9 +1,11 @@
 """Packs many commands into one log operation, which is smaller and faster to decode.
 
-A pack means the same as its commands applied in order, and each still gets a result. Consecutive
-commands that differ only in their job or run become a group, which stores the common part once. An
-operation with a single command is just that command. A pack starts with a byte that no command can
-start with, and groups have their own tags.
+An "operation" is the byte string that is proposed to Raft. It holds either a single encoded command
+or a "pack" of several. A pack starts with a byte that no command can start with. Applying a pack is
+the same as applying its commands in order, and each command gets its own result.
+
+Within a pack, consecutive commands that differ only in their job or run become a "group", which
+stores their common part once. Groups are numbered by their own tags, separately from commands.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from tocsin_node.core.command import (
 from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import AttemptOutcome
 
-MARK = b"\xc1"  # a byte that MessagePack never uses
+MARK = b"\xc1"  # the first byte of a pack; no MessagePack value starts with this byte
 COMMANDS_MAX = 1_000  # the most commands in one pack, which bounds the time to apply it
 BYTES_MAX = 64 * 1024  # the size limit of a pack; a single command may exceed it
 
@@ -66,7 +68,7 @@ class Fires(Group, frozen=True, tag=1):
 
 
 class MixedFires(Fires, frozen=True, tag=80):
-    """A `Fires` whose jobs have different marks, as they do before their first occurrence."""
+    """A `Fires` group whose jobs have different marks, as is usual until they first fire."""
 
     schema: ClassVar[int] = 5
 
@@ -103,10 +105,10 @@ _decoder: msgspec.msgpack.Decoder[list[AnyGroup]] = msgspec.msgpack.Decoder(list
 
 
 def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[bytes]:
-    """Encodes commands and groups, in order, as log operations.
+    """Encodes commands and groups, in order, as the byte strings to propose to Raft.
 
-    `trim` omits fields that newer schemas added, if they have their defaults (see compat.py). That
-    takes time, and matters only to members that run an older release.
+    With `trim`, fields that newer schemas added are omitted if they have their defaults (see
+    compat.py). Trimming takes time, and is needed only while a member runs an older release.
     """
     payloads: list[bytes] = []
     written = {id(one): _encode(one, trim) for one in commands if isinstance(one, Group)}
@@ -119,10 +121,10 @@ def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[byte
 
 
 def unpack(payload: bytes) -> list[AnyCommand | AnyGroup]:
-    """Decodes an operation into commands and groups. A group gets one result per item.
+    """Decodes the bytes of one Raft operation into commands and groups of commands.
 
     Raises:
-        UnknownCommand: a newer release wrote it; stop the node.
+        UnknownCommand: a newer release wrote the bytes; stop the node.
         msgspec.DecodeError: the bytes are damaged; stop the node.
     """
     if payload[:1] != MARK:
@@ -158,7 +160,7 @@ def _pieces(
     """Splits commands into sequences that each fit in one pack.
 
     Args:
-        written: the encoding of each existing group, by its `id()`.
+        written: the encoded bytes of each `Group` in `commands`, keyed by the group's `id()`.
     """
     if len(commands) == 1:
         yield commands
@@ -177,7 +179,7 @@ def _pieces(
 
 
 def _size_bytes(command: Command) -> int:
-    """Estimates a command's size in a pack, most closely for the kinds that can be large."""
+    """Returns a command's size in a pack: estimated for frequent commands, else measured."""
     if isinstance(command, Complete):
         output = len(command.result) + len(command.error_message) + len(command.details)
         return 40 + len(command.run) + output
@@ -235,7 +237,7 @@ def _go_together(first: Command | Group, other: Command | Group) -> bool:
 
 
 def _is_plain(report: Complete) -> bool:
-    """Whether a report uses only the fields that `Successes` has."""
+    """Whether a `Complete` reports a success, and sets no field that a `Successes` group lacks."""
     return (
         report.outcome is _SUCCEEDED
         and not report.error_kind

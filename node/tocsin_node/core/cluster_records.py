@@ -1,4 +1,4 @@
-"""The replicated records about the cluster itself. They are stored like those in model.py."""
+"""The replicated records about the cluster itself. As in model.py, field order is stored format."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class Restored(Record, frozen=True):
     index: int  # log index of the entry that ended every lease
     time_ms: int
     in_flight_count: int  # how many runs were leased when the backup was taken
-    in_flight: tuple[str, ...]  # names of their runs, up to `IN_FLIGHT_MAX`
+    in_flight: tuple[str, ...]  # the names of those runs, up to `machine.IN_FLIGHT_MAX`
 
 
 class TimeBase(Record, frozen=True):
-    """The source of cluster time, as a leader last recorded it."""
+    """How a leader last set cluster time. See `BeginTerm.clock_source` for the sources."""
 
     source: str
     node_id: str  # the node whose wall clock was trusted, if any

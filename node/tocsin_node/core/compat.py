@@ -23,7 +23,11 @@ _SCALARS = frozenset({str, bytes, int, bool, type(None)})
 
 @dataclass(frozen=True)
 class Since:
-    """Marks a trailing field that must keep its default until the cluster uses this schema."""
+    """Marks a field that was added in command schema `schema`.
+
+    The field must come after the original fields, and keep its default until the cluster uses that
+    schema.
+    """
 
     schema: int
 
@@ -65,7 +69,7 @@ def trimmed(value: Any, schema: int = FIRST_RELEASED_SCHEMA) -> Any:
 
 
 def required_schema(value: Any) -> int:
-    """The newest schema among the added fields that are set anywhere in a value, or 1."""
+    """The highest schema of any `Since` field in a value that is not at its default; else 1."""
     kind: Any = type(value)
     if kind is tuple or kind is list:
         return max(map(required_schema, value), default=1)

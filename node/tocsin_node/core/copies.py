@@ -1,4 +1,4 @@
-"""The records with which a shard keeps its copy of the home shard's shared state."""
+"""The records for the tables that the home shard copies to all shards, such as access rules."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ from tocsin_node.core.model import Record
 
 
 class Copied(Record, frozen=True):
-    """How recent a shard's copy is. Versions are log indexes of the home shard.
+    """How recent a shard's copy of the home shard's shared tables is.
 
     Attributes:
-        revision: the number of `CopyRows` applied, so that a sender can detect a concurrent one.
-        version: every row is at least this recent; 0 before the first complete copy.
-        newest: no row is more recent. It exceeds `version` while a copy is under way.
-        checked_term: the last term whose leader has looked for a newer copy.
+        revision: how many `CopyRows` commands were applied. Each names the revision that it
+            expects, so that two senders cannot overwrite each other's changes.
+        version: a log index of the home shard. Every copied row is at least this recent. It is 0
+            before the first complete copy.
+        newest: a log index of the home shard. No copied row is more recent. It exceeds `version`
+            while an update of several commands is under way.
+        checked_term: the last Raft term in which this shard's leader looked for a newer copy.
     """
 
     revision: int = 0

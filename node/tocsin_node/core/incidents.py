@@ -1,4 +1,9 @@
-"""The records of the incidents that subscriptions have been told of; see rules/incidents.py."""
+"""The records of open incidents.
+
+An incident is one cause that blocks jobs, such as a queue without workers. It is open from the
+`blocked` event that reports it to a subscription until the `unblocked` event. See
+rules/incidents.py.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +13,24 @@ from tocsin_node.core.model import Incident, Record
 
 
 class IncidentStep(enum.StrEnum):
-    BEGIN = "begin"  # sends `blocked`
-    UPDATE = "update"  # changes its keys, and sends nothing
-    END = "end"  # sends `unblocked`
-    FORGET = "forget"  # removes it, and sends nothing
+    BEGIN = "begin"  # opens the incident, and sends the `blocked` event
+    UPDATE = "update"  # changes `OpenIncident.keys`, and sends no event
+    END = "end"  # closes the incident, and sends the `unblocked` event
+    FORGET = "forget"  # removes the incident, and sends no event
 
 
 class OpenIncident(Record, frozen=True):
-    """The part of an incident that blocks the jobs of one namespace. It moves with those jobs."""
+    """The record of an open incident for one namespace whose jobs it blocks.
+
+    Each namespace has its own record, so that the record can move to another shard with the jobs.
+    """
 
     namespace: str
     subscription: str
-    uid: int  # of the subscription
+    uid: int  # the subscription's uid
     incident: Incident
-    keys: tuple[str, ...]  # the conditions that it stands for; only the leader interprets them
+    # Identifies the blocking conditions that the incident reports. Only the leader parses the keys.
+    keys: tuple[str, ...]
 
 
 class OpenIncidents:

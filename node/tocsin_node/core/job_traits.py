@@ -15,8 +15,9 @@ from tocsin_node.core.model import JobSpec
 
 class Trait(enum.Flag):
     NONE = 0
-    # The field affects what a run does. After it changes, a run of the old definition neither
-    # covers new occurrences nor keeps its checkpoint.
+    # The field affects what a run does. After such a field is edited, new occurrences are not
+    # merged into a run of the old definition, and a run that switches definitions loses its
+    # checkpoint.
     EXECUTION = enum.auto()
     # The field refers to other stored objects, so the job is checked and indexed on its own, not in
     # a batch.
@@ -24,11 +25,11 @@ class Trait(enum.Flag):
     # The field holds names that are relative to the job's namespace, so the result of validating it
     # cannot be cached.
     RELATIVE = enum.auto()
-    # The field moves or drops occurrences, so the job's next time cannot be copied from another job
-    # with the same schedules.
+    # The field delays or excludes occurrences, so two jobs with the same schedules can have
+    # different next times. The leader must therefore plan each such job separately.
     OWN_PLAN = enum.auto()
-    # The field can keep a due run from starting in a way that the leader's dispatcher does not
-    # predict. The run is therefore not granted in the same log entry that creates it.
+    # The field can keep a due run from starting, for a reason that the dispatcher cannot see before
+    # the run exists. Such a run is therefore never granted in the log entry that creates it.
     GATE = enum.auto()
 
 
@@ -91,5 +92,5 @@ _execution = _values(Trait.EXECUTION)
 
 
 def same_execution(one: JobSpec, other: JobSpec) -> bool:
-    """Whether a run of one definition can stand in for a run of the other."""
+    """Whether two definitions agree in every field that affects what a run does."""
     return one is other or _execution(one) == _execution(other)

@@ -1,4 +1,4 @@
-"""The state machine: `apply(state, command)`, the one place where state changes.
+"""The state machine: `apply_entry` is the only place where the replicated state changes.
 
 It is deterministic and handles every command: a command is checked first, and then either changes
 the state, or returns `Rejected` and changes nothing. Every transition of a run goes through here:
@@ -165,8 +165,8 @@ from tocsin_node.core.rules.sharding import (
 from tocsin_node.core.store.results import begin_results
 from tocsin_node.core.store.state import State
 
-# From this schema on, the state stores time zone rules, and only `BeginTzdata` changes
-# `state.tzdata` once it is set.
+# From this schema on, the state stores time zone rules. Once `state.tzdata` has a value, a new
+# leader then leaves it alone, and only the `BeginTzdata` command changes it.
 _KEEPS_RULES = SetZones.schema
 IN_FLIGHT_MAX = 1_000  # the most names of leased runs that a `Restored` record lists
 
@@ -177,9 +177,9 @@ def apply_entry(
     """Applies the commands of one log entry, in order.
 
     Args:
-        index: log index of the entry. Plus the shard's offset, it is `state.index`, and the
-            fencing token of every grant in the entry.
-        stamp_ms: the leader's cluster time when it closed the entry, UTC milliseconds.
+        index: the entry's Raft log index. The shard's index offset is added to it to give
+            `state.index`, which is also the fencing token of every grant in the entry.
+        stamp_ms: the leader's cluster time when it wrote the entry, UTC milliseconds.
 
     Returns:
         One result for each command. `state.changed_runs` and `changed_jobs` then name what changed.
@@ -211,9 +211,10 @@ def apply_entry(
 
 
 def refusal(state: State, command: Command) -> Rejected | None:
-    """Why the current state would reject a request, or None. It changes nothing.
+    """Returns the rejection that a command would get in the current state, or None.
 
-    This keeps hopeless requests out of the log. A request that is logged is checked again.
+    It changes nothing. The leader calls it before proposing, so that a request that is sure to fail
+    takes no log space. A command that passes is checked again when it is applied.
     """
     if state.sharding.shards and (refused := _shard_refusal(state, command)) is not None:
         return refused
@@ -228,10 +229,10 @@ def refusal(state: State, command: Command) -> Rejected | None:
 
 
 def _shard_refusal(state: State, command: Command) -> Rejected | None:
-    """Why this shard must reject a command; None if it may apply it.
+    """Returns why this shard must reject a command; None if it may apply the command.
 
-    This is checked before the request id, because a repeated request must also go to the shard that
-    owns its namespace now.
+    Callers check this before they look up the request id, because even a repeated request must be
+    answered by the shard that currently owns its namespace.
     """
     return (
         ownership.command_refusal(state, command)
@@ -385,8 +386,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     ConfirmRelayed: relay.confirm,
 }
 
-# Checks that can run before a command is proposed, because they do not depend on the other commands
-# of its entry.
+# The checks that `refusal` runs before a command is proposed. They are safe to run early, because
+# they do not depend on other commands in the same log entry.
 _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
     ApplyAccess: access.cannot_apply,
     RevokeToken: access.cannot_revoke,

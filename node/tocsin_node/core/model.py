@@ -24,7 +24,7 @@ CHILD_MARK = "@"  # a child is named {parent}@{part or host}
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An immutable record. It is never part of a reference cycle, so the collector ignores it."""
+    """An immutable record. It forms no reference cycles, so the garbage collector ignores it."""
 
 
 class ScheduleKind(enum.StrEnum):
@@ -70,10 +70,10 @@ class Cause(enum.StrEnum):
     AFTER = "AFTER"  # a run of another job has ended
     BACKFILL = "BACKFILL"  # a user requested past occurrences
     EVENT = "EVENT"  # an event for a subscription
-    CHILD = "CHILD"  # runs one part of a parent run, or runs it on one host
+    CHILD = "CHILD"  # the run does a parent run's work for one part or one host
 
 
-# Runs with these causes stand for nominal times of their own job.
+# A run with one of these causes executes scheduled (nominal) times of its own job.
 SCHEDULED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.BACKFILL})
 
 
@@ -126,19 +126,19 @@ class EventKind(enum.StrEnum):
     ATTEMPT_FAILED = "attempt_failed"  # an attempt failed or expired, and a retry follows
     DEAD_LETTER = "dead_letter"  # a run ended as FAILED
     RECOVERED = "recovered"  # the first successful run after a dead letter
-    ALERT_RAISED = "alert_raised"  # see rules/alerts.py
+    ALERT_RAISED = "alert_raised"  # a job has not succeeded within `must_succeed_within`
     ALERT_CLEARED = "alert_cleared"  # a successful run ended the alert
-    OVERDUE = "overdue"  # see rules/overdue.py
-    AUTO_PAUSED = "auto_paused"  # see rules/auto_pause.py
+    OVERDUE = "overdue"  # a run has not finished within `finish_within`
+    AUTO_PAUSED = "auto_paused"  # `pause_after_failures` has paused a job
     ALARM_RAISED = "alarm_raised"  # a cluster alarm; the event names no job
     ALARM_CLEARED = "alarm_cleared"
     SUMMARY = "summary"  # a batch of other events; it cannot be subscribed to
-    BLOCKED = "blocked"  # see rules/incidents.py
+    BLOCKED = "blocked"  # jobs cannot run until someone acts; see `Incident`
     UNBLOCKED = "unblocked"
 
 
-# The events that are stored for a subscription that lists no events itself. Such a subscription
-# also receives `OPT_IN_EVENTS`.
+# A subscription that is created without a list of events is stored with these. It also receives
+# `OPT_IN_EVENTS`.
 DEFAULT_EVENTS = (
     EventKind.ALERT_CLEARED,
     EventKind.ALERT_RAISED,
@@ -151,7 +151,7 @@ OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
 # The events that exist before schema 6. A subscription that names any other needs schema 6.
 RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)
 ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
-INCIDENT_EVENTS = frozenset({EventKind.BLOCKED, EventKind.UNBLOCKED})  # they need schema 7
+INCIDENT_EVENTS = frozenset({EventKind.BLOCKED, EventKind.UNBLOCKED})  # these events need schema 7
 ALARM_WATCHERS = ""  # the key in `State.subscriptions` for subscriptions to cluster alarms
 ALL_WATCHERS = "*"  # the key for subscriptions to all namespaces
 
@@ -179,7 +179,7 @@ class Period(Record, frozen=True):
 
 
 class Incident(Record, frozen=True):
-    """One cause that blocks jobs, as a subscription is told of it. See `Incident` in run.proto."""
+    """One cause that blocks jobs, as sent to a subscription. run.proto documents the fields."""
 
     id: str
     kind: str
@@ -198,15 +198,15 @@ class Event(Record, frozen=True):
 
     kind: EventKind
     job: str
-    uid: int  # of that job
+    uid: int  # the uid of `job`
     run: str  # the run concerned, or empty
     index: int  # log index of the entry that caused it
     time_ms: int
     attempt: int = 0  # the number of the attempt that failed or succeeded
     max_attempts: int = 0
-    token: int = 0  # of that attempt
+    token: int = 0  # the fencing token of that attempt
     error_kind: str = ""
-    error_message: str = ""  # shortened to `ERROR_CHARS_MAX`
+    error_message: str = ""  # shortened to `ERROR_CHARS_MAX` of rules/notifications.py
     # The job's failed runs in a row. For a failure this includes the run itself; for a recovery it
     # counts the failures before the successful run.
     streak: Annotated[int, Since(6)] = 0
@@ -216,7 +216,9 @@ class Event(Record, frozen=True):
     incident: Annotated[Incident | None, Since(7)] = None
     failed_parts: Annotated[tuple[str, ...], Since(7)] = ()  # the first failed parts or hosts
     failed_part_count: Annotated[int, Since(7)] = 0
-    failed_times_ms: Annotated[tuple[int, ...], Since(7)] = ()  # see rules/failed_times.py
+    # For a `recovered` event: the job's nominal times whose last run failed, how many there are,
+    # and (`needed_by`) the downstream jobs that need those times.
+    failed_times_ms: Annotated[tuple[int, ...], Since(7)] = ()
     failed_time_count: Annotated[int, Since(7)] = 0
     needed_by: Annotated[tuple[str, ...], Since(7)] = ()
 
@@ -242,8 +244,8 @@ class Schedule(Record, frozen=True):
     dst_fold: str = "auto"  # auto | first | second | both
     start_time_ms: int | None = None
     end_time_ms: int | None = None
-    # The tzdata release of the zone rules that it was planned with; see rules/zones.py. Empty if it
-    # depends on no rules, or was stored before rules were recorded.
+    # The tzdata release whose zone rules the schedule uses; see rules/zones.py. Empty if the
+    # schedule needs no zone rules, or was stored by a release that did not record them.
     rules: str = ""
     # A tzdata update can shift a local time across the job's mark. These two fields correct for
     # that, as sorted UTC seconds. The times in `decided_s` must not fire, because their local times
@@ -283,7 +285,7 @@ class CalendarSpec(Record, frozen=True):
 
 
 class ZoneRules(Record, frozen=True):
-    """The rules of one time zone, as a release of the zone database has them."""
+    """The rules of one time zone in one tzdata release."""
 
     key: str  # such as Europe/Berlin
     release: str  # such as 2026f
@@ -326,8 +328,8 @@ class BulkOperation(Record, frozen=True):
     subject: str
     time_ms: int  # when it began; occurrences up to this time follow the old plan
     total: int  # jobs or runs affected, as counted at the start
-    done: int = 0  # how many are finished
-    cursor: str = ""  # names up to this one are finished
+    done: int = 0  # how many of `total` have been processed
+    cursor: str = ""  # the last job name that was processed; for a backfill, a nominal time
     end_time_ms: int | None = None  # None while it is active
 
 
@@ -349,7 +351,7 @@ class Param(Record, frozen=True):
     minimum: float | None = None
     maximum: float | None = None
     description: str = ""
-    # If set, the default is the run's day in this zone; "" is the zone of the job's schedule.
+    # If not None, the default is the run's date in this time zone; "" means the schedule's zone.
     today_zone: Annotated[str | None, Since(7)] = None
 
 
@@ -364,7 +366,8 @@ class FanOut(Record, frozen=True):
     host_wait_ms: int = 0
     # Each host's child is delayed by up to this long. The parent run is not delayed.
     jitter_ms: int = 0
-    stop_on_failure: Annotated[bool, Since(7)] = False  # see `children.is_stopped`
+    # If True, no further child attempt starts once more than `tolerate` children have failed.
+    stop_on_failure: Annotated[bool, Since(7)] = False
 
 
 class JobSpec(Record, frozen=True):
@@ -394,7 +397,8 @@ class JobSpec(Record, frozen=True):
     must_succeed_within_ms: int = 0  # raise an alert after this long without a success; 0: never
     exclusions: tuple[str, ...] = ()  # calendars, namespace/calendar, sorted
     on_excluded: OnExcluded = OnExcluded.SKIP
-    calendars: tuple[int, ...] = ()  # the version of each calendar that it was planned with
+    # the version of each calendar in `exclusions`, when last planned
+    calendars: tuple[int, ...] = ()
     notify: Notify | None = None  # set for a subscription; see rules/notifications.py
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished runs to keep; 0: `Limits.runs_per_job`
@@ -406,10 +410,10 @@ class JobSpec(Record, frozen=True):
     # Pause the job after this many failed runs in a row. 0 means never.
     pause_after_failures: Annotated[int, Since(6)] = 0
     start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
-    needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
+    needs: Annotated[tuple[Need, ...], Since(6)] = ()  # upstream jobs that each run waits for
     needs_timeout_ms: Annotated[int, Since(6)] = 0
     params: Annotated[tuple[Param, ...], Since(6)] = ()
-    fan_out: Annotated[FanOut | None, Since(6)] = None  # see rules/parents.py
+    fan_out: Annotated[FanOut | None, Since(6)] = None  # splits each run into child runs
 
     @property
     def max_parallel(self) -> int:
@@ -447,9 +451,9 @@ class Job(Record, frozen=True):
     paused: bool = False
     pause_note: str = ""
     deleted: bool = False  # a deleted job's record is kept until its last lease ends
-    run_count: int = 0  # occurrences that got a run of their own or were covered
+    run_count: int = 0  # occurrences that got their own run or were merged into another's
     payload: bytes = b""
-    # the job's success deadline; None without `must_succeed_within`
+    # The state of the job's `must_succeed_within` deadline; None if the job does not set one.
     watch: AlertState | None = None
 
     @property
@@ -473,7 +477,7 @@ class Job(Record, frozen=True):
 
     @property
     def is_watched(self) -> bool:
-        """Whether the job has a success deadline, a finish deadline or an automatic pause."""
+        """Whether the job sets `must_succeed_within`, `finish_within` or `pause_after_failures`."""
         spec = self.template
         return self.watch is not None or spec.finish_within_ms > 0 or spec.pause_after_failures > 0
 
@@ -497,8 +501,8 @@ class Pause(Record, frozen=True):
     job: str
     hold_index: int = 0  # log index at which the hold began; 0: the pause is not a hold
     until_ms: int = 0  # when it ends; 0: when the job is resumed
-    # The newest run that `after` created for this job during the hold. Once too many runs are
-    # waiting, further ones are merged into it; see `cover` in rules/holds.py.
+    # The name of the newest run that an upstream job (`after`) created during the hold. Once too
+    # many runs are waiting, further ones are merged into that run; see `cover` in rules/holds.py.
     newest: str = ""
 
 
@@ -536,7 +540,7 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
-    # Its output was evicted to free memory; see rules/eviction.py.
+    # True if the attempt's output was evicted to free memory; see rules/eviction.py.
     output_dropped: Annotated[bool, Since(5)] = False
     # Extra data from the worker, such as a process's output and exit code. Nodes do not interpret
     # it.
@@ -552,7 +556,7 @@ class RefusedReport(Record, frozen=True):
 
 
 class Child(Record, frozen=True):
-    """Which child of its parent a run is."""
+    """The data that links a child run to its parent run."""
 
     parent: str
     count: int  # how many children its parent has
@@ -573,7 +577,9 @@ class Family(Record, frozen=True):
     hosts: tuple[str, ...] = ()
     # The index of the next child to create. It begins at 0 when the parent starts or is retried.
     created: int = 0
-    swept: int = 0  # in a cancelled or stopped parent: the index of the next child to cancel
+    # The index of the next child to cancel, if the parent is cancelled or `stop_on_failure`
+    # applies.
+    swept: int = 0
     unfinished: int = 0
     succeeded: int = 0
     failed: int = 0
@@ -582,12 +588,12 @@ class Family(Record, frozen=True):
     # One bit per host. It is set if the host's child was merged into a later child on the same
     # host, and that later child has not ended yet.
     covered: Annotated[bytes, Since(7)] = b""
-    # True if a triggered run overtook this parent while the job was on hold (see `Pause`). The
-    # parent's children then wait for that run.
+    # True if a triggered run started ahead of this parent while the job was on hold (see `Pause`).
+    # The parent's children then wait for the triggered run to end.
     is_passed: Annotated[bool, Since(7)] = False
     start_time_ms: Annotated[int, Since(7)] = 0
     failed_names: Annotated[tuple[str, ...], Since(7)] = ()  # the first failed parts or hosts
-    omitted: Annotated[int, Since(7)] = 0  # parts in `count` that a partial run leaves out
+    omitted: Annotated[int, Since(7)] = 0  # how many parts `Origin.only` leaves out
 
 
 class Missed(Record, frozen=True):
@@ -632,9 +638,10 @@ class Origin(Record, frozen=True):
     rerun: Annotated[int, Since(6)] = 0  # id of the `backfill --downstream` that created the run
     params: Annotated[bytes, Since(6)] = b""  # a triggered run's parameter values, as JSON
     child: Annotated[Child | None, Since(6)] = None
-    # The arguments in `payload` that were copied from the job, and not given by the trigger.
+    # The names of the arguments in `payload` that come from the job, and not from the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
-    only: Annotated[tuple[str, ...], Since(7)] = ()  # a partial run's parts or hosts, sorted
+    # If not empty, the run is "partial": it runs only these parts or hosts. They are sorted.
+    only: Annotated[tuple[str, ...], Since(7)] = ()
 
     @property
     def input_bytes(self) -> int:
@@ -657,7 +664,7 @@ class Origin(Record, frozen=True):
 
 
 class RunProgress(Record, frozen=True):
-    """The changing part of a run, called its `stage`. Runs with equal progress may share it."""
+    """The fields of a run that change over time. Runs with equal values may share one object."""
 
     revision: int  # log index of the last change
     state: RunState = RunState.PENDING
@@ -671,14 +678,14 @@ class RunProgress(Record, frozen=True):
     reason: str = ""
     cancel_requested: bool = False
     checkpoint: bytes = b""  # the latest one saved, for the next attempt
-    release_count: int = 0  # times a worker returned it unstarted; see `RELEASES_MAX`
+    release_count: int = 0  # how often a worker gave the run back without starting it
     refused_count: int = 0  # reports refused because their token was stale
     refused: tuple[RefusedReport, ...] = ()  # the most recent of those reports
     hand_retry_count: int = 0  # manual retries
     # How many attempts were stopped by a worker's shutdown and do not count toward `max_attempts`.
     drain_count: Annotated[int, Since(6)] = 0
-    # The latest of the run's covered nominal times for which its needs are met. The run waits until
-    # this reaches `covers_to_ms`.
+    # For a job with `needs`: the latest nominal time of this run for which the upstream runs are
+    # done. The run may start once this reaches `Origin.covers_to_ms`.
     released_to_ms: Annotated[int, Since(6)] = 0
     family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
 
@@ -688,7 +695,7 @@ class Run(Record, frozen=True):
 
     name: str  # namespace/job/20261129T070000Z or namespace/job/manual-<request id>
     job: str
-    uid: int  # of the job
+    uid: int  # the job's uid
     version: int  # the version of the job's definition that the run executes
     origin: Origin
     stage: RunProgress
@@ -841,7 +848,7 @@ class Range(Record, frozen=True):
 
     from_ms: int
     to_ms: int
-    count: int  # the number of times; a lower bound if one decision covered over 1,000
+    count: int  # the number of times; a lower bound if over 1,000 were decided at once
     outcome: Outcome
     # For COALESCED times, the name of the run that covers them. For a RUN time, the name of its own
     # run, but only while that run can still miss its start deadline.
@@ -862,7 +869,8 @@ class Fence(Record, frozen=True):
     run: str
     update_time_ms: int
     end_time_ms: int  # when it expires
-    # Without authentication, the other namespaces that advanced it, each with its expiry time.
+    # Without authentication, namespaces can share a fence, which keeps them in one shard. These are
+    # the other namespaces that have advanced it, each with the time when its use expires.
     earlier: Annotated[tuple[tuple[str, int], ...], Since(7)] = ()
 
 
@@ -875,7 +883,7 @@ class Span(Record, frozen=True):
 
 
 def release_order(release: str) -> tuple[str, int, str]:
-    """Sorts releases of the zone database, such as 2026f; "" comes first, and za after z."""
+    """Returns a sort key for a tzdata release name: "" < 2026f < 2026z < 2026za."""
     return release[:4], len(release), release[4:]
 
 
@@ -906,7 +914,7 @@ class ScopeLimits(Record, frozen=True):
     level_time_ms: int = 0
     rate_interval_ms: int = SECOND_MS
     until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed
-    silent_until_ms: Annotated[int, Since(7)] = 0  # when its last silence ends or ended
+    silent_until_ms: Annotated[int, Since(7)] = 0  # the end of its current or last silent pause
     resume_time_ms: Annotated[int, Since(7)] = 0  # when it was last resumed
 
 
@@ -972,8 +980,7 @@ def first_stage(origin: Origin) -> RunProgress:
 def new_run(job: Job, name: str, origin: Origin, stage: RunProgress | None = None) -> Run:
     """A new run with the job's current definition.
 
-    Args:
-        stage: a shared result of `first_stage`.
+    To save memory, similar runs can share one `stage`, which must come from `first_stage(origin)`.
     """
     return Run(
         name, job.name, job.uid, job.version, origin, stage or first_stage(origin), job.template

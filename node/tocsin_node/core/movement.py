@@ -6,7 +6,7 @@ import enum
 
 from tocsin_node.core.model import Record
 
-NAMESPACES_MAX = 1_000  # the most namespaces in one move, including those added by ties
+NAMESPACES_MAX = 1_000  # the most namespaces in one move, counting tied ones that must come along
 MESSAGE_CHARS_MAX = 2_000
 
 
@@ -18,7 +18,10 @@ class ExclusiveKind(enum.StrEnum):
 
 
 class Exclusive(Record, frozen=True):
-    """The lock held by the running cross-shard operation. The home shard stores it."""
+    """The lock that lets only one move, tzdata update, backup or shard removal run at a time.
+
+    The home shard stores it.
+    """
 
     kind: ExclusiveKind
     holder: str
@@ -28,16 +31,17 @@ class Exclusive(Record, frozen=True):
 class MoveState(enum.StrEnum):
     RUNNING = "running"
     MOVED = "moved"  # the target owns the namespaces
-    ABORTED = "aborted"  # by request
+    ABORTED = "aborted"  # a user aborted the move
     FAILED = "failed"
 
 
 class Move(Record, frozen=True):
-    """A move as home records it.
+    """A move of namespaces between shards, as the home shard records it.
 
     Attributes:
-        epoch: the index of the entry that began it, which is also its id.
-        ties: each namespace that was not requested, and what ties it to the others.
+        epoch: the index of the log entry that began the move. It is also the move's id.
+        ties: a (namespace, reason) pair for each namespace that the user did not name, but that
+            must move too because it is tied to one of the others.
         end_time_ms: None until both shards have deleted the copy that they no longer need.
     """
 

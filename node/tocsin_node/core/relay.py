@@ -1,19 +1,27 @@
-"""The record in which an event travels from its shard to a subscription to all namespaces."""
+"""The record of an event that a shard forwards to the home shard.
+
+Subscriptions to all namespaces live in the home shard, so other shards queue their events in an
+outbox and send them there. See rules/sharding/relay.py.
+"""
 
 from __future__ import annotations
 
 from tocsin_node.core.model import Event, Record
 
-# The index of the entry that queued an event, and its number within that entry. A shard's
-# positions only rise, also across a restore.
+# An event's place in a shard's outbox: the index of the log entry that queued the event, and the
+# event's number within that entry. Positions only rise, even across a restore.
 Position = tuple[int, int]
 
 
 class Relayed(Record, frozen=True):
-    """An event for a subscription in the home shard, or a count of events that had no room."""
+    """An event for a subscription in the home shard.
+
+    If `event` is None, the record instead reports that `dropped_count` events were dropped because
+    the outbox was full.
+    """
 
     position: Position
     subscription: str
-    uid: int  # of the subscription
+    uid: int  # the subscription's uid
     event: Event | None
     dropped_count: int = 0

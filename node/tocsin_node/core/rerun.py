@@ -1,7 +1,9 @@
-"""The plan and the results of a repair, or of a backfill that also reruns downstream jobs.
+"""The plan and results of a "rerun", which is a repair or a `backfill --downstream`.
 
-Its runs wait for each other. They cannot rely on the ledger, which does not record `--again` and
-begins when a job is created, or on run records, which are evicted.
+In a rerun, a downstream job's runs wait for the new runs of its upstream jobs, so the rerun stores
+the results of those runs itself. The ledger cannot supply them, because it does not record
+`--again` runs or times before a job was created. Run records cannot either, because they are
+evicted.
 """
 
 from __future__ import annotations
@@ -22,14 +24,15 @@ _WIDTH = 8
 
 
 class RerunJob(Record, frozen=True):
-    """The nominal times of one job in a rerun.
+    """The nominal times that a repair or `backfill --downstream` runs for one job.
 
     Attributes:
-        packed: per time, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
+        packed: for each time, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
             The state is PENDING until the time's run has ended.
-        created: how many of them have a run. A backfill's first job follows its cursor instead.
-        stale: in a repair, the times that need a repaired time, oldest first. Nothing that their
-            earlier runs did counts.
+        created: how many of the times have been given a run so far. It is not used for the job that
+            a backfill names, whose progress is in `BulkOperation.cursor`.
+        stale: in a repair, the times that need an upstream time which is being repaired, oldest
+            first. Their earlier runs read bad input, so those results and checkpoints are ignored.
     """
 
     job: str
@@ -56,7 +59,7 @@ class RerunJob(Record, frozen=True):
         return self._value(at) >> 2
 
     def place_after(self, time_ms: int) -> int:
-        """The position of the first time after an instant."""
+        """The position in `packed` of the first nominal time after `time_ms`."""
         return bisect_left(range(self.count), (time_ms + 1) << 2, key=self._value)
 
     def between(self, after_ms: int, until_ms: int) -> dict[int, RunState]:
@@ -65,7 +68,7 @@ class RerunJob(Record, frozen=True):
         return {value >> 2: _STATES[value & 3] for value in values}
 
     def queued(self, after_ms: int, until_ms: int) -> list[int]:
-        """The times in (after, until] that are still to get a run."""
+        """The times in (after_ms, until_ms] whose runs the rerun has not created yet."""
         after_ms = max(after_ms, self.time_at(self.created - 1)) if self.created else after_ms
         found = self.between(after_ms, until_ms)
         return [time_ms for time_ms, state in found.items() if state is RunState.PENDING]
@@ -92,11 +95,15 @@ class Rerun(Record, frozen=True):
     time_ms: int
     # The backfilled job comes first. Every other job is listed after the jobs that it needs.
     jobs: tuple[RerunJob, ...]
-    is_repair: Annotated[bool, Since(7)] = False  # see rules/repairs.py
+    is_repair: Annotated[bool, Since(7)] = False  # False for a backfill; see rules/repairs.py
 
     @property
     def listed(self) -> tuple[RerunJob, ...]:
-        """The jobs whose runs are created from this record, and not from a backfill's cursor."""
+        """The jobs whose runs are created from the times listed in this record.
+
+        That excludes the job that a backfill names, whose runs are created as in any other
+        backfill.
+        """
         return self.jobs if self.is_repair else self.jobs[1:]
 
     def of_job(self, name: str) -> RerunJob | None:

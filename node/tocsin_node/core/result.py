@@ -16,7 +16,9 @@ class Reason(enum.StrEnum):
     RUN_NOT_FOUND = "RUN_NOT_FOUND"
     RUN_FINISHED = "RUN_FINISHED"
     ETAG_MISMATCH = "ETAG_MISMATCH"
-    REQUEST_EXPIRED = "REQUEST_EXPIRED"  # too old: it may have been applied, and its id evicted
+    # The request is so old that its id may have been forgotten, so the cluster cannot tell whether
+    # it was already applied.
+    REQUEST_EXPIRED = "REQUEST_EXPIRED"
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
     UPSTREAM_UNSCHEDULED = "UPSTREAM_UNSCHEDULED"  # a needed job has no schedule
@@ -33,8 +35,8 @@ class Reason(enum.StrEnum):
     RUN_STARTED = "RUN_STARTED"  # the run has started, so it cannot be rescheduled
     RUN_NOT_TRIGGERED = "RUN_NOT_TRIGGERED"  # only a triggered run can be rescheduled
     RUN_IS_CHILD = "RUN_IS_CHILD"  # a child run can be retried only through its parent
-    PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
-    PARAMS_CHANGED = "PARAMS_CHANGED"  # the current definition does not allow the run's values
+    PARTS_CHANGED = "PARTS_CHANGED"  # the job's current definition has different parts from the run
+    PARAMS_CHANGED = "PARAMS_CHANGED"  # the job's current definition rejects the run's parameters
     HOST_TAKEN = "HOST_TAKEN"  # the host name belongs to another principal
     HOST_NOT_FOUND = "HOST_NOT_FOUND"
     RUN_LAPSED = "RUN_LAPSED"  # the run missed its start deadline and is recorded as skipped
@@ -46,7 +48,7 @@ class Reason(enum.StrEnum):
     TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"
     CALENDAR_NOT_FOUND = "CALENDAR_NOT_FOUND"
-    CALENDAR_IN_USE = "CALENDAR_IN_USE"  # jobs refer to it
+    CALENDAR_IN_USE = "CALENDAR_IN_USE"  # a job still refers to the calendar
     WIDE_CHANGE_IN_PROGRESS = "WIDE_CHANGE_IN_PROGRESS"  # a conflicting bulk operation is active
     DEADLINE_PASSED = "DEADLINE_PASSED"  # the run missed its start deadline
     WRONG_SHARD = "WRONG_SHARD"  # this shard does not own the namespace
@@ -64,7 +66,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 
 class Rejected(msgspec.Struct, frozen=True, gc=False):
-    """Nothing was changed."""
+    """The command was rejected, and changed nothing."""
 
     reason: Reason
     message: str
@@ -73,5 +75,6 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
 
 Result = Applied | Rejected
 
-# Reasons that mean a namespace is being moved or has left this shard. Leader loops skip it.
+# The reasons that mean a namespace is being moved or has left this shard. When the leader's loops
+# get one of them, they skip that namespace's jobs and runs.
 HALTED = frozenset({Reason.NAMESPACE_MOVING, Reason.WRONG_SHARD})

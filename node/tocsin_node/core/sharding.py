@@ -7,7 +7,7 @@ import enum
 from tocsin_node.core.model import Record
 
 HOME = 0
-SHARDS_MAX = 32  # including home, and excluding removed ones
+SHARDS_MAX = 32  # counts the home shard, but not shards that were removed
 
 
 class ShardState(enum.StrEnum):
@@ -15,7 +15,7 @@ class ShardState(enum.StrEnum):
     # accepts no namespaces yet.
     FOUNDING = "founding"
     ACTIVE = "active"
-    REMOVED = "removed"  # kept so that its id is never used again
+    REMOVED = "removed"  # the record of a removed shard is kept, so that its id is never reused
 
 
 class Shard(Record, frozen=True):
@@ -39,8 +39,10 @@ class Placement(Record, frozen=True):
 
 class Phase(enum.StrEnum):
     ACTIVE = "active"
-    QUIET = "quiet"  # owned, but nothing is fired or granted
-    SEALED = "sealed"  # frozen while it is copied
+    # This shard still owns the namespace, but a move keeps its jobs from firing and its runs from
+    # starting.
+    QUIET = "quiet"
+    SEALED = "sealed"  # accepts no writes, while a move copies it to another shard
     RELEASED = "released"  # given permanently to the other shard of the move
     RECEIVING = "receiving"  # being copied from another shard, and not visible yet
     ABORTED = "aborted"  # a move to this shard was given up
@@ -59,12 +61,14 @@ class Ownership(Record, frozen=True):
 
 
 class Anchor(Record, frozen=True):
-    """Ties a queue that has a limit to one namespace.
+    """Names the namespace whose shard enforces a queue's concurrency or rate limit.
 
-    Only the shard that owns the namespace may use the queue. See rules/sharding/anchors.py.
+    Only namespaces in that shard may use the queue, so that one shard sees all of its leases. See
+    rules/sharding/anchors.py.
     """
 
     queue: str
     namespace: str  # empty: nobody uses the queue yet
-    # Home's log index at which the queue was closed to further namespaces; 0: it is open.
+    # While the home shard chooses an anchor, no further namespace may start to use the queue. This
+    # is the home shard's log index at which that began, or 0 if the queue is open.
     closed_index: int = 0

@@ -27,7 +27,7 @@ class Resource:
     setting: str = ""  # its key under `limits` in the cluster file; empty if the limit is fixed
     quota: str = ""  # the field of `NamespacePolicy` that bounds one namespace
     in_bytes: bool = False
-    replicated: bool = True  # otherwise each node counts its own
+    replicated: bool = True  # if False, each node counts usage and enforces the limit separately
 
     def amount(self, amount: int) -> str:
         """An amount for messages, such as `1 job`, `5 jobs` or `64MiB of payloads`."""
@@ -97,7 +97,7 @@ RESOURCES = (
     RUN_LOGS,
 )
 
-# These have no quota, and usage reports leave them out.
+# The resources below have no quota per namespace, and usage reports leave them out.
 HOSTS = Resource("hosts", "hosts", _REFUSE)
 SIGN_IN_SESSIONS = Resource("sign_in_sessions", "sign-in sessions", _REFUSE)
 TRIGGER_STREAMS = Resource("trigger_streams", "trigger streams", _REFUSE, replicated=False)
@@ -120,10 +120,11 @@ def room(*, limit: int, total: int, held: int) -> int:
 
 
 def step_room(*, limit: int, total: int, held: int) -> int:
-    """How many items a namespace may add at once to a resource with a shared limit.
+    """How many items a namespace may add in one batch to a resource with a shared limit.
 
     Any namespace may fill the resource up to the limit. Beyond that, up to `ceiling`, a namespace
-    may grow only until it uses a tenth of the limit.
+    may grow only until it uses a tenth of the limit. Unlike `room`, this also keeps a single large
+    batch from taking the namespace past that tenth.
     """
     to_tenth = -(-limit // 10) - held
     return max(0, limit - total, min(to_tenth, ceiling(limit) - total))
@@ -218,7 +219,10 @@ class LocalLimit:
 
 
 def named(holder: str) -> str:
-    """Names a holder in messages: a namespace, `@principal`, or a phrase like `queue web`."""
+    """Returns the words for a user of a shared limit in a message, such as `namespace billing`.
+
+    `holder` is a namespace, `@principal`, or a ready phrase such as `queue web`.
+    """
     if holder == "@":
         return "the group of callers that name no namespace"
     if holder.startswith("@"):

@@ -1,4 +1,7 @@
-"""The records of silent pauses, and of the events that a pause holds back."""
+"""The records of silent pauses, and of the events whose delivery a pause delays.
+
+A silent pause also keeps subscriptions from being notified of the paused jobs' problems.
+"""
 
 from __future__ import annotations
 
@@ -6,23 +9,31 @@ from tocsin_node.core.model import Event, Record
 
 
 class PauseTimes(Record, frozen=True):
-    """What a job keeps after a pause. A queue or namespace has these fields in `ScopeLimits`."""
+    """The times of a job's last pause, which are kept after the pause has ended.
+
+    A queue or namespace has the same fields in `ScopeLimits`.
+    """
 
     job: str
-    silent_until_ms: int = 0  # when its last silence ends or ended
-    resume_time_ms: int = 0  # when it was last resumed
+    silent_until_ms: int = 0  # the end of the job's current or last silent pause
+    resume_time_ms: int = 0  # when the job was last resumed
 
 
 class Recipient(Record, frozen=True):
-    """A subscription that has not been sent an event."""
+    """A subscription that is still to receive a `Withheld` event."""
 
     name: str
     uid: int
-    has_heard: bool  # an earlier event told it of the problem, so it must hear of the end
+    # True if the subscription was notified of this problem earlier. It must then also be notified
+    # when the problem ends.
+    has_heard: bool
 
 
 class Withheld(Record, frozen=True):
-    """The newest event about one problem of a job, or one kind of alarm; see rules/withheld.py."""
+    """An event that is not delivered yet because of a pause; see rules/withheld.py.
+
+    Only the newest event is kept for each problem of a job, and for each kind of cluster alarm.
+    """
 
     event: Event
     recipients: tuple[Recipient, ...]
