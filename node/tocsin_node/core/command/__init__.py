@@ -255,7 +255,10 @@ def decode(data: bytes) -> AnyCommand:
 
 
 def encode_definition(spec: JobSpec) -> bytes:
-    """Encodes a definition for `CreateJobs`. Equal ones give equal bytes, which caches rely on."""
+    """Encodes a job definition for `CreateJobs`.
+
+    Equal definitions give equal bytes, so the bytes can serve as a cache key.
+    """
     return _encoder.encode(trimmed(spec))
 
 

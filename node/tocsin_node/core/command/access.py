@@ -65,7 +65,7 @@ class CloseSession(Command, frozen=True, tag=64):
 
 
 class SignIn(Command, frozen=True, tag=120):
-    """Opens a session for a verified single sign-on ID token. The ID token is not in the log."""
+    """Opens a single sign-on session. The leader has verified the ID token, which is not logged."""
 
     schema: ClassVar[int] = 6
 
@@ -74,7 +74,7 @@ class SignIn(Command, frozen=True, tag=120):
 
 
 class EndSessions(Command, frozen=True, tag=121):
-    """Ends the sessions of single sign-on that match both fields. An empty field matches all."""
+    """Ends the single sign-on sessions that match `who` and `issuer`. Empty values match all."""
 
     schema: ClassVar[int] = 6
 
@@ -88,7 +88,7 @@ class EndSessions(Command, frozen=True, tag=121):
 
 
 class RecordAction(Command, frozen=True, tag=65):
-    """Adds an administrative call that has no command of its own to the access log."""
+    """Writes an access log event for an admin RPC that proposes no other command."""
 
     schema: ClassVar[int] = 5
 

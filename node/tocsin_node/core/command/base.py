@@ -27,12 +27,12 @@ class Behind(Record, frozen=True):
 
 
 class Decision(Record, frozen=True):
-    """The leader's decision about a job's oldest undecided times, up to one occurrence.
+    """The leader's decision about one occurrence of a job, and the undecided times before it.
 
-    `behind_*` describe the times before the occurrence: COALESCED into its run, MISSED under the
-    misfire policy, or SKIPPED during a pause. A decision may have only such earlier times, and no
-    occurrence. If a calendar excludes some of the earlier times, `stretches` lists all of them in
-    order and replaces `behind_from_ms`, `behind_to_ms` and `behind_count`.
+    The `behind_*` fields describe those earlier times, which are COALESCED into the occurrence's
+    run, MISSED under the misfire policy, or SKIPPED during a pause. If `occurrence_ms` is None, the
+    decision is only about such earlier times. If a calendar excludes some of them, `stretches`
+    lists all of them in order, and replaces `behind_from_ms`, `behind_to_ms` and `behind_count`.
     """
 
     occurrence_ms: int | None
@@ -40,7 +40,7 @@ class Decision(Record, frozen=True):
     late: bool = False  # the occurrence itself is a misfire
     behind_from_ms: int = 0
     behind_to_ms: int = 0
-    behind_count: int = 0  # 0: none
+    behind_count: int = 0  # how many earlier times there are
     behind_outcome: Outcome = Outcome.COALESCED
     behind_reason: str = ""  # why the earlier times are SKIPPED, if not because of a pause
     stretches: tuple[Behind, ...] = ()
@@ -77,8 +77,8 @@ class RequestKey(Record, frozen=True):
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base of all commands.
 
-    `schema` is the command schema that introduced the command or its current meaning. It is
-    proposed only once every member supports that schema.
+    `schema` is the command schema that introduced the command or its current meaning. The leader
+    proposes the command only once every member supports that schema.
     """
 
     schema: ClassVar[int] = 1

@@ -99,8 +99,8 @@ class ReplanZones(Command, frozen=True, tag=37):
 class BeginBackfill(Command, frozen=True, tag=49):
     """Starts a backfill, which runs past occurrences that never ran, a limited number at a time.
 
-    For `--again`, `again` holds the request id. Occurrences that already ran then run too, and the
-    id is part of each new run's name.
+    With `backfill --again`, occurrences that already ran are run too. The field `again` then holds
+    the request id, which is added to each new run's name to keep the name unique.
     """
 
     request: RequestKey
@@ -127,10 +127,11 @@ class RerunTimes(Command, frozen=True, tag=102):
 
 
 class BackfillRuns(Command, frozen=True, tag=50):
-    """Creates the runs of consecutive occurrences in one ledger range, and splits that range.
+    """Creates a backfill's runs for `times`, which are consecutive times of one ledger range.
 
-    `left_*` and `right_*` describe what remains of the range before and after `times`. Their ends
-    must be nominal times, which only the leader can compute.
+    The ledger range is split around `times`. `left_*` and `right_*` describe the parts that remain
+    before and after them. The command carries the ends of those parts because they must be nominal
+    times, and only the leader evaluates schedules.
     """
 
     change: int
@@ -147,7 +148,7 @@ class BackfillRuns(Command, frozen=True, tag=50):
 class EndBackfill(Command, frozen=True, tag=51):
     """Ends a backfill. With `cancelled`, it also cancels its pending runs."""
 
-    request: RequestKey  # empty if the leader proposed it
+    request: RequestKey  # has an empty id if the leader, not a user, ends the backfill
     change: int
     cancelled: bool
 
@@ -163,7 +164,10 @@ class CancelBackfills(Command, frozen=True, tag=53):
 
 
 class BeginRepair(Command, frozen=True, tag=54):
-    """Starts a repair, which runs unsuccessful times again and then the times that need them."""
+    """Starts a repair, which reruns a job's unsuccessful times and the downstream times.
+
+    The downstream times are those of other jobs that wait for the repaired times through `needs`.
+    """
 
     schema: ClassVar[int] = 7
 
@@ -171,8 +175,11 @@ class BeginRepair(Command, frozen=True, tag=54):
     from_ms: int
     to_ms: int
     seen_index: int  # the log index at which the leader began to plan it
-    jobs: tuple[RerunJob, ...]  # the named job comes first, even if it has no time to run
-    runs: tuple[str, ...] = ()  # runs that `after` started, to retry with the current definition
+    # The times to run for each job. The job that the user named is first, even if it has none.
+    jobs: tuple[RerunJob, ...]
+    # The names of runs that an upstream job started through `after`. The repair retries them with
+    # their job's current definition.
+    runs: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -180,7 +187,7 @@ class BeginRepair(Command, frozen=True, tag=54):
 
 
 class RepairTimes(Command, frozen=True, tag=55):
-    """Starts the next times of one job in a repair."""
+    """Starts runs for the next `count` nominal times of one job in a repair."""
 
     schema: ClassVar[int] = 7
 
@@ -188,4 +195,6 @@ class RepairTimes(Command, frozen=True, tag=55):
     job: str
     created: int  # how many of the job's times the repair had started before this command
     count: int
-    skipped: BackfillRuns | None = None  # set if the times were skipped or missed
+    # Set if the times never had a run, because they were skipped or missed. They are then
+    # backfilled with this command.
+    skipped: BackfillRuns | None = None

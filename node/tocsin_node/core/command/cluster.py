@@ -63,7 +63,7 @@ class DeleteGate(Command, frozen=True, tag=18):
 
 
 class ClockBase(Command, frozen=True, tag=38):
-    """Records the source of cluster time, which continues from this log entry's timestamp."""
+    """Records how the leader has set cluster time. The new time is this log entry's timestamp."""
 
     source: str
     node_id: str = ""  # the node whose wall clock an operator declared correct, if any
@@ -85,10 +85,11 @@ class SetByteLimits(Command, frozen=True, tag=80):
 
 
 class BeginIncarnation(Command, frozen=True, tag=40):
-    """Gives the cluster a new incarnation id, by which data from an earlier one is recognized.
+    """Gives the cluster a new incarnation id, when it is founded or restored.
 
-    With `restored`, the log continues from a backup, and every lease ends: its worker may have
-    finished the run since.
+    The id lets data from before a restore be recognized. If `restored` is set, the state comes from
+    a backup. Every lease is then ended, because its worker may have finished the run since the
+    backup.
     """
 
     before: str  # the previous id; empty for a new cluster
@@ -97,7 +98,7 @@ class BeginIncarnation(Command, frozen=True, tag=40):
 
 
 class ReportAlarms(Command, frozen=True, tag=90):
-    """Records how many alarms of one kind the leader has now."""
+    """Records the current number of cluster alarms of one kind, to notify subscriptions."""
 
     schema: ClassVar[int] = 6
 
@@ -107,24 +108,25 @@ class ReportAlarms(Command, frozen=True, tag=90):
 
 
 class ReportIncident(Command, frozen=True, tag=220):
-    """Begins, updates or ends an incident of one subscription."""
+    """Records for one subscription that an incident, which blocks jobs, began, changed or ended."""
 
     schema: ClassVar[int] = 7
 
     step: IncidentStep
     subscription: str
-    uid: int  # of the subscription
+    uid: int  # the subscription's uid
     incident: Incident
-    # Each affected namespace with its `OpenIncident.keys`. One without keys leaves the incident.
+    # A (namespace, `OpenIncident.keys`) pair for each affected namespace. Empty keys mean that the
+    # incident no longer affects that namespace.
     parts: tuple[tuple[str, tuple[str, ...]], ...]
 
 
 class SendWithheld(Command, frozen=True, tag=230):
-    """Sends those of a job's events that a pause no longer holds back."""
+    """Delivers a job's events that a pause had delayed, if that pause no longer applies."""
 
     schema: ClassVar[int] = 7
 
-    job: str  # empty for the cluster's alarms
+    job: str  # empty to deliver the delayed events about cluster alarms
 
 
 class JoinHost(Command, frozen=True, tag=107):

@@ -91,9 +91,9 @@ class TriggerJob(Command, frozen=True, tag=7):
     params: Annotated[bytes, Since(6)] = b""  # the run's parameter values, as a JSON object
     # The job version that the trigger's input was checked against; 0: it was not checked.
     version: Annotated[int, Since(6)] = 0
-    # The arguments in `payload` that were copied from the job, and not given by the trigger.
+    # The names of the arguments in `payload` that come from the job, and not from the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
-    only: Annotated[tuple[str, ...], Since(7)] = ()  # see `Origin.only`
+    only: Annotated[tuple[str, ...], Since(7)] = ()  # if set, run only these parts or hosts
 
 
 class Fire(Command, frozen=True, tag=8):
@@ -131,7 +131,7 @@ class SettleJob(Command, frozen=True, tag=27):
 
 
 class RaiseAlert(Command, frozen=True, tag=23):
-    """Raises the alert of a job that has not succeeded in time."""
+    """Raises the alert for a job that has had no success within its `must_succeed_within`."""
 
     name: str
     uid: int
@@ -178,13 +178,17 @@ class CreateJobs(Command, frozen=True, tag=52):
     numbers: list[int]  # for each job, the position of its definition in `definitions`
     delays_ms: list[int]  # how long after its nominal time each job is due
     payloads: list[bytes]
-    # If set, the command stands for several batches, each given by its key and its number of jobs.
-    # It creates all of their jobs and records each key, or else it changes nothing.
+    # If set, the command combines several requests. Each pair is one request's key and the number
+    # of jobs that belong to it. The command either creates all the jobs and records every key, or
+    # changes nothing.
     batches: Annotated[tuple[tuple[RequestKey, int], ...], Since(7)] = ()
 
 
 def definition_schema(spec: JobSpec) -> int:
-    """The schema that a definition needs. An older release would ignore its newer parts."""
+    """The command schema that the cluster must use before it may store this job definition.
+
+    Under a lower schema, a member with an older release would ignore the definition's newer fields.
+    """
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):

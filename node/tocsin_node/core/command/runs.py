@@ -41,13 +41,14 @@ class Complete(Command, frozen=True, tag=11):
 
 
 class Release(Command, frozen=True, tag=12):
-    """Ends a lease whose attempt never began, without using an attempt."""
+    """Ends a lease whose handler never started, so the attempt normally does not count."""
 
     run: str
     token: int
     reason: str
-    # True if the worker returned the run because it had offered the slot to another shard. Such a
-    # release does not count toward `RELEASES_MAX` in rules/lease.py.
+    # True if the worker gave the run back because it had offered the slot to another shard. Such a
+    # release does not count toward `RELEASES_MAX` (rules/lease.py), the number of times that a run
+    # may be given back without using up an attempt.
     withdrawn: Annotated[bool, Since(6)] = False
 
 
@@ -92,10 +93,10 @@ class NeededTimes(Record, frozen=True):
 
 
 class ReleaseRuns(Command, frozen=True, tag=100):
-    """Lets runs start that were waiting for their needs.
+    """Marks the `needs` of waiting runs as met, so that the runs may start.
 
-    The leader found the needs met at log index `seen_index`. `times` lists the occurrences of the
-    upstream jobs that met them.
+    The leader checked the needs at log index `seen_index`. `times` lists the upstream occurrences
+    that the runs were waiting for.
     """
 
     schema: ClassVar[int] = 6
@@ -106,7 +107,10 @@ class ReleaseRuns(Command, frozen=True, tag=100):
 
 
 class FailUnmet(Command, frozen=True, tag=101):
-    """Fails a run that may wait no longer for needs that were still unmet at `seen_index`."""
+    """Fails a run that gives up waiting for its `needs`, for example after a timeout.
+
+    The leader found the needs unmet at log index `seen_index`.
+    """
 
     schema: ClassVar[int] = 6
 
@@ -116,9 +120,9 @@ class FailUnmet(Command, frozen=True, tag=101):
 
 
 class MoveRuns(Command, frozen=True, tag=19):
-    """Gives waiting runs their job's current definition, if that has another queue or handler.
+    """Switches waiting runs to their job's current definition, if its queue or handler differs.
 
-    Such a run gets all its attempts again.
+    Each switched run gets all its attempts again.
     """
 
     request: RequestKey
@@ -135,7 +139,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     """
 
     request: RequestKey
-    retry: bool  # else cancel
+    retry: bool  # True retries the runs, and False cancels them
     names: tuple[str, ...]
     reason: str
     last: bool
@@ -168,9 +172,10 @@ class AdvanceParent(Command, frozen=True, tag=105):
 
 
 class EndChildren(Command, frozen=True, tag=106):
-    """Cancels or fails children of one parent that have not changed since a log index.
+    """Cancels or fails child runs of one parent, except those that changed after `seen_index`.
 
-    From schema 7, if `runs` includes a started parent, its uncreated children count as cancelled.
+    From schema 7, `runs` may also name a started parent. The children that it has not created yet
+    then count as cancelled.
     """
 
     schema: ClassVar[int] = 6

@@ -48,7 +48,7 @@ class KeepEvents(ShardCommand, frozen=True, tag=187):
 
 
 class RelayEvents(ShardCommand, frozen=True, tag=188):
-    """Gives the home shard the oldest events of another shard's outbox."""
+    """Delivers another shard's events to the home shard's subscriptions to all namespaces."""
 
     schema: ClassVar[int] = 7
 
@@ -57,7 +57,7 @@ class RelayEvents(ShardCommand, frozen=True, tag=188):
 
 
 class ConfirmRelayed(ShardCommand, frozen=True, tag=189):
-    """Removes events from a shard's outbox, up to a position that the home shard has received."""
+    """Removes the events up to `position` from a shard's outbox, once the home shard has them."""
 
     schema: ClassVar[int] = 7
 
@@ -77,7 +77,7 @@ class CopyRows(ShardCommand, frozen=True, tag=185):
     """
 
     revision: int  # the command is rejected unless the copy has this revision
-    version: int  # the version of the data that the rows were read from
+    version: int  # the home shard's log index as of which the rows were read
     newest: int
     rows: tuple[Row, ...]
     last: bool  # True for the final batch, after which the copy is complete
@@ -115,9 +115,10 @@ class CloseQueue(ShardCommand, frozen=True, tag=137):
 
 
 class OpenQueue(ShardCommand, frozen=True, tag=138):
-    """Ends a `CloseQueue`. Only the shard that owns `namespace` may then use the queue.
+    """Lets further namespaces use a queue again, after `CloseQueue`.
 
-    If `namespace` is None, the queue is reopened as it was before.
+    From then on, only the shard that owns `namespace` may use the queue. If `namespace` is None,
+    the queue keeps the `Anchor` that it had before it was closed.
     """
 
     queue: str
@@ -171,12 +172,16 @@ class BeginDeparture(ShardCommand, frozen=True, tag=159):
 
 
 class AdvanceDeparture(ShardCommand, frozen=True, tag=160):
-    """Takes a move's next step on its source shard. `tries` must match `Departure.tries`."""
+    """Takes a move's next step on its source shard.
+
+    The command is rejected unless `tries` equals `Departure.tries`, so that a delayed step from an
+    earlier try changes nothing.
+    """
 
     epoch: int
     step: Step
     tries: int
-    jobs: Annotated[tuple[str, ...], Since(7)] = ()  # the next ones that `Step.PURGING` deletes
+    jobs: Annotated[tuple[str, ...], Since(7)] = ()  # for `Step.PURGING`: the jobs to delete next
 
 
 class AbortDeparture(ShardCommand, frozen=True, tag=161):
@@ -186,7 +191,7 @@ class AbortDeparture(ShardCommand, frozen=True, tag=161):
 
 
 class BeginArrival(ShardCommand, frozen=True, tag=162):
-    """Announces a move to its target."""
+    """Records on the target shard that a move to it has begun."""
 
     epoch: int
     namespaces: tuple[str, ...]
