@@ -36,7 +36,7 @@ class AccessLog:
                 self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
             log = self.admin_events
         else:
-            # only run names have two slashes
+            # A target with two slashes is a run, named `namespace/job/run`.
             log = runs if event.target.count("/") > 1 else definitions
             if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
                 filled = [each for each in (definitions, runs) if each.count]
@@ -54,7 +54,7 @@ class AccessLog:
         return self.admin_events, self.definition_events, self.run_events
 
     def events(self, after: int = 0) -> Iterator[AccessEvent]:
-        """The events with a higher sequence number, oldest first."""
+        """The events whose sequence number is above `after`, oldest first."""
         return heapq.merge(
             *(part.after(after) for part in self.parts()), key=attrgetter("sequence")
         )
@@ -70,13 +70,15 @@ class Access(AccessLog):
         self.tokens: dict[str, Token] = {}  # by id, oldest first
         self.namespaces: dict[str, NamespacePolicy] = {}
         self.sign_ins = SignIns()
-        self.removed_logs: dict[int, AccessLog] = {}  # at home, by the id of a removed shard
+        # The access logs of removed shards, by shard id. Only the home shard has them.
+        self.removed_logs: dict[int, AccessLog] = {}
         # The log index of the last entry that may have reduced a caller's access. Not in snapshots.
         self.changed_index = 0
         # The subscriptions to all namespaces, including deleted ones that still have runs.
         self.all_watchers: dict[str, None] = {}
-        # Whether only admins may use `ADMIN_NAMESPACE`. The first such subscription sets this for
-        # good, because the logs of its deliveries outlast it.
+        # Whether only admins may use `ADMIN_NAMESPACE`. Creating the first subscription to all
+        # namespaces sets this permanently, because that subscription's run logs can hold any
+        # namespace's events, and remain after it is deleted.
         self.is_admin_closed = False
 
     def close_admin_namespace(self, index: int) -> None:
@@ -97,7 +99,7 @@ class Access(AccessLog):
         )
 
     def capped_priority(self, namespace: str, priority: int) -> int:
-        """A job's priority after the cap of its namespace."""
+        """Returns a job's priority, lowered to its namespace's `max_priority` if that is set."""
         policy = self.namespaces.get(namespace)
         if policy is None or policy.max_priority is None:
             return priority
@@ -112,7 +114,7 @@ class Access(AccessLog):
             self.namespaces[record.name] = record
 
     def last_kept(self, shard: int) -> int:
-        """The sequence number of the newest event that is kept of a removed shard, or 0."""
+        """The last sequence number in the stored access log of a removed shard, or 0."""
         return self.removed_logs[shard].last_sequence if shard in self.removed_logs else 0
 
     def keep(self, shard: int, event: AccessEvent) -> None:

@@ -1,4 +1,4 @@
-"""One part of the access log: events in sequence order, which can be evicted by namespace."""
+"""Stores access log events in order, and evicts the oldest overall or of one namespace."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from operator import attrgetter
 from tocsin_node.core.access import AccessEvent
 from tocsin_node.core.store.ranking import Holder, Ranking
 
-CHUNK_EVENTS = 512  # removing an event moves at most this many references
+# Events are stored in lists of this size, so that removing one shifts only a short list.
+CHUNK_EVENTS = 512
 
 _sequence = attrgetter("sequence")
 
@@ -40,13 +41,13 @@ class EventLog:
         return chain.from_iterable(self._chunks)
 
     def after(self, sequence: int) -> Iterator[AccessEvent]:
-        """The events with a higher sequence, oldest first."""
+        """The events whose sequence number is above `sequence`, oldest first."""
         start = bisect_right(self._chunks, sequence, key=_last_sequence)
         for chunk in islice(self._chunks, start, None):
             yield from chunk[bisect_right(chunk, sequence, key=_sequence) :]
 
     def before(self, sequence: int) -> Iterator[AccessEvent]:
-        """The events with a lower sequence, newest first."""
+        """The events whose sequence number is below `sequence`, newest first."""
         end = bisect_left(self._chunks, sequence, key=_last_sequence)
         for chunk in reversed(self._chunks[: end + 1]):
             yield from reversed(chunk[: bisect_left(chunk, sequence, key=_sequence)])

@@ -16,7 +16,7 @@ CAUSE_LENGTH_MAX = 300  # characters
 class PlanFailure:
     """Why the leader cannot plan a job, and since when (UTC milliseconds)."""
 
-    job: Job  # as it was when planning failed
+    job: Job  # the job's record at the time when planning failed
     cause: str
     time_ms: int
 
@@ -26,11 +26,15 @@ class PlanFailure:
 
 
 class Alerts:
-    """The jobs that need attention.
+    """The jobs that have an alert. There are two kinds.
 
-    `raised` is derived from the replicated jobs. `unplannable` is local to the leader, because
-    planning depends on its release and time zone data: it is not in snapshots, and no command may
-    read it. Such a job stays due, so the next leader either plans it or raises the alert again.
+    `raised` holds the jobs that missed their `must_succeed_within` deadline. It is derived from the
+    replicated jobs.
+
+    `unplannable` holds the jobs whose next time the leader failed to compute. It is local to the
+    leader, because the failure depends on the leader's release and time zone data. It is not in
+    snapshots, and no command may read it. Such a job stays due, so the next leader either plans it
+    or raises the alert again.
     """
 
     __slots__ = ("_heap", "_jobs", "_watched", "raised", "raised_by_namespace", "unplannable")
@@ -44,11 +48,11 @@ class Alerts:
         self._heap: list[tuple[int, str]] = []  # (alert time, job); may hold outdated entries
 
     def has(self, name: str) -> bool:
-        """Whether a job has an alert of either kind."""
+        """Whether a job has missed its success deadline or cannot be planned."""
         return name in self.raised or name in self.unplannable
 
     def count(self) -> int:
-        """The number of jobs that have an alert of either kind."""
+        """The number of jobs that have missed their success deadline or cannot be planned."""
         both = self.raised.keys() & self.unplannable.keys()
         return len(self.raised) + len(self.unplannable) - len(both)
 

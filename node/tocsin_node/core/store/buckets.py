@@ -14,9 +14,10 @@ _V = TypeVar("_V")
 
 
 class Buckets(dict[int, dict[str, _V]]):
-    """Buckets by integer key. Add and remove keys only with `open` and `close`.
+    """A dict of buckets by integer key, which also keeps its keys sorted.
 
-    The dict's own order means nothing; use `first` and `in_order`.
+    Add and remove keys only with `open` and `close`. Plain iteration is not sorted, so use `first`
+    and `in_order`.
     """
 
     __slots__ = ("_keys",)
@@ -43,7 +44,7 @@ class Buckets(dict[int, dict[str, _V]]):
         return self._keys.first()
 
     def first_from(self, key: int) -> int | None:
-        """The lowest key that is at least this one."""
+        """The lowest stored key that is at least `key`; None if there is none."""
         return self._keys.first_from(key)
 
     def in_order(self) -> Iterator[dict[str, _V]]:

@@ -9,13 +9,15 @@ from tocsin_node.core.model import Host, Run
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.run_index import OrderedSet
 
-Lane = tuple[str, str]  # job, host
+# (job, host), the key under which a job's unfinished children on one host are listed
+Lane = tuple[str, str]
 
 
 def holder(queue: str, principal: str) -> str:
-    """Whose share of the limit on hosts a host uses.
+    """Returns the name under which a host is counted toward the shared limit on hosts.
 
-    That is the namespace of a `NAMESPACE:name` principal, or else the principal, or else the queue.
+    For a principal named `NAMESPACE:name`, that is the namespace. For any other principal it is
+    `@principal`, and for a host without a principal it is the host's queue.
     """
     return team_of(principal) or (f"@{principal}" if principal else f"queue {queue}")
 
@@ -29,7 +31,8 @@ class Roster:
         self.hosts: dict[tuple[str, str], Host] = {}  # by queue and name
         self.by_queue: dict[str, dict[str, Host]] = {}
         self.held = Holdings()  # the number of hosts for each result of `holder()`
-        # What home copies to other shards, by "QUEUE NAME", and how often that has changed.
+        # The host records that the home shard copies to other shards, keyed by "QUEUE NAME".
+        # `change_count` counts the changes to this dict.
         self.shared: dict[str, Host] = {}
         self.change_count = 0
 

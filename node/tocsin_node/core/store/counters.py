@@ -1,6 +1,7 @@
 """Counts the live leases of each queue, namespace and concurrency key.
 
-Counters are derived from the runs and are not replicated. A job's counter is its `RunIndex`.
+Counters are derived from the runs and are not replicated. A job's leases are counted in its
+`RunIndex` instead.
 """
 
 from __future__ import annotations
@@ -14,33 +15,35 @@ from tocsin_node.core.model import JobSpec, Scope, ScopeKind, ScopeLimits, names
 
 @dataclass(slots=True, eq=False)
 class LeaseCounter:
-    """The live leases of one scope."""
+    """Counts the live leases of one queue, namespace or concurrency key."""
 
     scope: Scope
     gate: ScopeLimits | None
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
     # The log index of the newest grant that was made while this scope had a concurrency limit of
-    # one. The scope gets no second grant in that log entry.
+    # one. The scope gets no second grant in that log entry, because both would have the same
+    # fencing token.
     alone_index: int = 0
     # The remaining fields are used only in the counter of a namespace.
     waiting: int = 0  # runs in PENDING or RETRY_WAIT
     failed: int = 0  # runs that ended as FAILED
     finished_count: int = 0
     output_bytes: int = 0
-    # False while `Usage` already knows that this namespace has grown. While it is True, call
-    # `Usage.grew` after raising `finished_count` or `output_bytes`.
+    # Eviction ranks namespaces by `finished_count` and `output_bytes`. After raising either, call
+    # `Usage.grew` if this is True. False means that the namespace is already due to be ranked
+    # again.
     is_ranked: bool = True
-    # True if eviction may have set some of the namespace's runs aside to evict last; see
-    # shelves.py.
+    # True if some of the namespace's runs may be in `Shelf.spared`, the list of runs to evict last.
     has_spared: bool = False
-    references: int = 0  # how many run indexes use this counter; it is kept while any does
+    references: int = 0  # how many `RunIndex` objects use this counter; it is kept while any does
 
 
 class LeaseCounters(dict[str, LeaseCounter]):
     """The counters of one kind of scope, by name. A lookup creates a missing counter.
 
-    Unused counters are removed only between entries, because they record the entry's grants.
+    Unused counters are removed only between log entries. During an entry, even a counter without
+    leases is needed, because it records whether that entry has already granted a run in its scope.
     """
 
     __slots__ = ("_created", "_gates", "_kind", "_on_removed", "_rotation")
@@ -68,10 +71,10 @@ class LeaseCounters(dict[str, LeaseCounter]):
         return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
 
     def remove_unused(self) -> None:
-        """Removes unused counters.
+        """Removes some unused counters, without scanning all of them.
 
-        It checks two counters for each one created since the last call, so unused ones cannot pile
-        up.
+        It checks two counters for each one created since the last call, so that unused counters are
+        removed faster than they can pile up.
         """
         for _ in range(min(2 * self._created, len(self))):
             name = self._rotation.popleft()
@@ -85,7 +88,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
 
 
 def key_scope(job: str, spec: JobSpec) -> Scope | None:
-    """The concurrency key that runs of a definition hold, if any."""
+    """The scope of a job definition's concurrency key; None if it has no key."""
     if not spec.concurrency_key:
         return None
     return ScopeKind.KEY, key_name(job, spec)

@@ -1,9 +1,11 @@
 """Indexes job names by the second in which they are due, for the leader's ticker.
 
-The index is not replicated; leader/firing_order.py decides the order of firing. When a job's due
-time changes, its name stays in the old bucket as a stale entry and is skipped later. A fire thus
-costs one append, and a name eight bytes. A bucket is removed as soon as all its names are stale,
-because its second may be years away.
+Each second has a "bucket" of names. When a job's due time changes, its name is appended to the new
+bucket, and stays in the old one as a "stale" entry that is skipped later. Firing a job thus costs
+one append, and each entry takes eight bytes. A bucket is removed as soon as all its names are
+stale, because its second may be years away.
+
+The index is not replicated; leader/firing_order.py decides the order of firing.
 """
 
 from __future__ import annotations
@@ -15,11 +17,12 @@ from operator import attrgetter
 
 from tocsin_node.core.model import SECOND_MS, Job
 
-STALE_MIN = 64  # stale names that a bucket may hold without being compacted
-HEAD_STEP = 64  # most names that one step checks at the head of a bucket
-WALK_STEP = 500  # names that `jobs` checks in one step
-# Intervals of up to this many seconds are searched second by second, and longer ones through the
-# heap.
+# A bucket is compacted only if it has this many stale (outdated) names, or no valid one.
+STALE_MIN = 64
+HEAD_STEP = 64  # the most names that `_first_due` checks at once
+WALK_STEP = 500  # the most names that `Due.jobs` checks at once
+# `_seconds_between` looks up each second of an interval up to this long. For a longer interval, it
+# searches the heap of seconds instead.
 SECONDS_PROBED = 64
 
 _due_time_ms_of = attrgetter("due_time_ms")
@@ -84,9 +87,9 @@ class Due:
                 before = None
 
     def leave(self, job: Job) -> None:
-        """Marks a job's entry as stale. Call it before the job's due time changes.
+        """Counts a job's entry in its current bucket as stale. Call it before the due time changes.
 
-        Not needed after a fire: `pass_over` skips those names.
+        The call is not needed when a job fires, because `pass_over` removes those entries.
         """
         if job.due_time_ms is None or job.paused or job.deleted:
             return
@@ -103,7 +106,8 @@ class Due:
             stale = self._stale[second] = stale + 1
         count = len(bucket) - head
         if stale >= count or (stale >= STALE_MIN and 2 * stale > count):
-            # Compact, keeping the order. `self._jobs` still has the job's old due time.
+            # Rebuild the bucket without its stale names, in the same order. This job is left out by
+            # name, because `self._jobs` still has its old due time.
             kept = dict.fromkeys(
                 name
                 for name in bucket[self._heads.pop(second, 0) :]
@@ -130,7 +134,7 @@ class Due:
         return None
 
     def jobs(self, now_ms: int, limit: int) -> list[Job]:
-        """At most `limit` jobs that are due at an instant, by second."""
+        """Returns up to `limit` jobs that are due by `now_ms`, earliest second first."""
         self.next_ms()
         found: dict[str, Job] = {}
         for job in chain.from_iterable(self.walk(now_ms, min(limit, WALK_STEP) or 1)):
@@ -140,13 +144,13 @@ class Due:
         return list(found.values())
 
     def walk(self, now_ms: int, step: int, *, from_ms: int = 0) -> Iterator[list[Job]]:
-        """Yields the jobs that are due at an instant, in order of their second, in parts.
+        """Yields lists of the jobs that are due by `now_ms`, earliest second first.
 
-        Jobs may change between parts. A changed job may be missed until the next walk, or be
-        yielded twice. One that is no longer due is not yielded.
+        The caller may let the state change between lists. A changed job may then be missed until
+        the next call, or be yielded twice. A job that is no longer due is not yielded.
 
         Args:
-            step: how many names one part checks; it may hold fewer jobs.
+            step: how many names are checked for one list. The list may hold fewer jobs.
             from_ms: the start of the first second to check.
         """
         for second in self._seconds_between(from_ms // SECOND_MS, now_ms // SECOND_MS):
@@ -200,7 +204,7 @@ class Due:
             count -= 1
 
     def _move_head(self, second: int, bucket: list[str], end: int) -> int:
-        """Moves a bucket's head to its first name that is not stale, or to `end`."""
+        """Advances a bucket's start position past its stale names, at most to `end`; returns it."""
         before = self._heads.get(second, 0)
         head = self._first_due(bucket, before, end, second)
         if head != before:
@@ -211,7 +215,7 @@ class Due:
         step = 1  # doubles while all the checked names are stale
         while head < end:
             names = bucket[head : min(head + step, end)]
-            # Jobs that fired together usually have few distinct next times.
+            # Jobs that fired together usually share their next due time, so test each time once.
             times = set(map(_due_time_ms_of, filter(None, map(self._jobs.get, names))))
             if all(at_ms is None or at_ms // SECOND_MS != second for at_ms in times):
                 head += len(names)

@@ -26,11 +26,15 @@ class ChangeFeed:
         self.dropped_revision = 0
 
     def start_after(self, index: int) -> None:
-        """Marks changes up to the index of a loaded snapshot as unknown."""
+        """Starts the feed after a snapshot is loaded. Changes up to `index` are unknown."""
         self._floor = self.dropped_revision = index
 
     def forget(self, index: int) -> None:
-        """Marks changes before an index as unknown. Their runs can still be found by revision."""
+        """Marks changes up to `index` as unknown, so that `changed_after` returns None for them.
+
+        Unlike `start_after`, this does not mark any run as evicted, so a watch can still catch up
+        by scanning the runs' revisions.
+        """
         self._floor = index
 
     def append(self, index: int, changed: Collection[str]) -> None:
@@ -46,10 +50,10 @@ class ChangeFeed:
             del self._recent[:gone]
 
     def changed_after(self, revision: int, most: int) -> list[str] | None:
-        """Names of runs whose last change came after a log index, oldest change first.
+        """Returns the names of runs that last changed after `revision`, oldest change first.
 
-        It stops after the entry that reaches `most` names. None if those changes are no longer
-        kept.
+        It stops at the end of the log entry in which it reaches `most` names. It returns None if
+        the feed no longer goes back to `revision`.
         """
         if revision < self._floor:
             return None

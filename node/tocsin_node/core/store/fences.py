@@ -8,7 +8,8 @@ from tocsin_node.core.model import Fence, namespace_of
 from tocsin_node.core.shares import Holdings
 
 FENCES_DROPPED_MAX = 500  # expired fences that one log entry may drop
-FENCE_ENDS_SPARE = 1_000  # `_ends` is rebuilt when it exceeds two entries per fence by this many
+# The heap of expiry times is rebuilt when it has more than two entries per fence, plus this many.
+FENCE_ENDS_SPARE = 1_000
 
 
 class Fences(dict[str, Fence]):
@@ -44,7 +45,7 @@ class Fences(dict[str, Fence]):
         """Drops expired fences, oldest first, up to `FENCES_DROPPED_MAX` per log entry.
 
         Outdated heap entries do not count toward that limit. A replica that loaded a snapshot has
-        none, and it must drop the same fences as the others.
+        no such entries, so counting them would make replicas drop different fences.
         """
         ends = self._ends
         while ends and ends[0][0] <= now_ms and self._drops_left > 0:

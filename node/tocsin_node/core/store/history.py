@@ -14,9 +14,9 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
-# Lets jobs with equal ledgers share the result of recording one more run. The key is the job's
-# version and its previous ledger, or its `anchor_time_ms` if it had none. The value is the new
-# ledger.
+# The cache with which `record_run` gives one new `Ledger` object to all jobs whose ledgers were
+# equal. The key is the job's version and its previous ledger, or its `anchor_time_ms` if it had no
+# ledger. The value is the new ledger.
 LedgerCache = dict[tuple[int, Ledger | int], Ledger]
 _RUN = Outcome.RUN
 
@@ -112,7 +112,7 @@ def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:
 
 
 def keep_version(state: State, job: Job) -> None:
-    """Keeps a replaced version if a run or the ledger refers to it."""
+    """Stores the definition that an edit replaces, if a run or the ledger still refers to it."""
     uses = 0
     if (own := state.run_indexes.get(job.name)) is not None:
         count = len(own.runs) + (len(own.children.runs) if own.children else 0)
@@ -158,7 +158,7 @@ def drop_calendar(state: State, name: str) -> None:
 
 
 def use_calendars(state: State, spec: JobSpec, step: int) -> None:
-    """Adds or removes a definition's references to calendar versions."""
+    """Adds `step` (+1 or -1) to the reference count of each calendar version that `spec` uses."""
     for key in zip(spec.exclusions, spec.calendars, strict=True):
         use_calendar(state, key, step)
 

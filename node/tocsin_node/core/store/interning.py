@@ -74,7 +74,7 @@ class Interner:
         return known
 
     def time(self, at_ms: int | None) -> int | None:
-        """The same instant, as a shared object."""
+        """Returns a cached `int` object equal to `at_ms`, so that equal times share memory."""
         if at_ms is None:
             return None
         if len(self.times) >= SHARED_MAX:
@@ -82,7 +82,7 @@ class Interner:
         return self.times.setdefault(at_ms, at_ms)
 
     def plan(self, plan: Plan) -> Plan:
-        """An equal plan whose instants are shared objects."""
+        """Returns an equal plan whose times are cached `int` objects, to save memory."""
         times = self.times
         if len(times) >= SHARED_MAX:
             times.clear()

@@ -170,13 +170,17 @@ def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[byte
 
 
 def watched_by(name: str, notify: Notify) -> tuple[str, ...]:
-    """The keys of a subscription in `State.subscriptions`."""
+    """Returns the keys under which `State.subscriptions` lists a subscription.
+
+    They are the watched jobs' names, or else its namespace or `ALL_WATCHERS`. `ALARM_WATCHERS` is
+    added if it subscribes to cluster alarms.
+    """
     watched = notify.jobs or (ALL_WATCHERS if notify.all_namespaces else namespace_of(name),)
     return watched if ALARM_EVENTS.isdisjoint(notify.events) else (*watched, ALARM_WATCHERS)
 
 
 def _watched_by(job: Job) -> tuple[str, ...]:
-    """What a subscription watches: jobs, its namespace or all, and possibly alarms."""
+    """A job's keys in `State.subscriptions`; empty if the job is not a subscription."""
     notify = job.template.notify
     return () if notify is None else watched_by(job.name, notify)
 

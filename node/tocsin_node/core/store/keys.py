@@ -14,7 +14,10 @@ from tocsin_node.core.store.state import State
 
 
 def index_key(state: State, job: Job) -> None:
-    """Adds the key limits of a job's definition and of its stray runs."""
+    """Adds the concurrency key limits of a job and its leased runs to `State.key_limits`.
+
+    A leased run is counted only if the job was deleted or no longer has the run's key.
+    """
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, +1)
@@ -31,10 +34,10 @@ def unindex_key(state: State, job: Job) -> None:
 
 
 def _leased_runs(state: State, job: Job) -> list[str]:
-    """Returns a job's leased runs, in no fixed order.
+    """Returns the names of a job's leased runs, in no fixed order.
 
-    It scans the smaller of the job's active runs and all leases, because any number of the active
-    runs may be waiting for a retry.
+    These are the runs that are both in the job's `active` set and in `state.leases`. Either can be
+    large, since `active` includes runs that wait for a retry, so the smaller one is scanned.
     """
     own, found = state.run_indexes.get(job.name), []
     for each in filter(None, (own, own and own.children)):

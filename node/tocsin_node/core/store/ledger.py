@@ -28,7 +28,10 @@ _NOTHING: What = (Outcome.RUN, "", "", 0)
 
 
 class Ledger(msgspec.Struct, gc=False, eq=False):
-    """One job's ledger. `from_ms` and later fields hold its newest range, if `count` > 0."""
+    """One job's ledger.
+
+    If `count` > 0, the fields from `from_ms` to `version` hold the newest `Range`.
+    """
 
     floor_ms: int  # every nominal time after this one is recorded
     # The times that each past version of the job decided; oldest first, contiguous.
@@ -79,7 +82,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         self.outcome, self.run, self.reason, self.version = _what(newest)
 
     def stays_one_range(self, what: What) -> bool:
-        """Whether the ledger would have a single range after `add`, and so nothing to drop."""
+        """Whether the ledger would consist of one range after `add` is called with `what`."""
         if self.older:
             return False
         return not self.count or (self.outcome, self.run, self.reason, self.version) == what
@@ -136,12 +139,13 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return gone
 
     def forget(self, before_ms: int, index: int) -> list[Range]:
-        """Drops the ranges that ended before an instant or exceed the limit, and returns them.
+        """Drops and returns the oldest ranges that ended before `before_ms` or exceed `RANGES_MAX`.
 
-        The floor moves to the end of the last one. The newest range is always kept.
+        `floor_ms` moves to the end of the last dropped range. The newest range is always kept.
 
         Args:
-            index: the current entry. Its own ranges are not dropped for their age.
+            index: the current log index. Ranges that this entry wrote are not dropped for their
+                age.
         """
         first = max(0, len(self.older) + 1 - RANGES_MAX)
         while first < len(self.older) and (
@@ -156,7 +160,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return dropped
 
     def forget_spans(self) -> tuple[Span, ...]:
-        """Drops the spans that are below the floor or exceed the limit, and returns them."""
+        """Drops and returns the oldest `spans` that end by `floor_ms` or exceed `SPANS_MAX`."""
         first = max(0, len(self.spans) - SPANS_MAX)
         while first < len(self.spans) and self.spans[first].until_ms <= self.floor_ms:
             first += 1

@@ -12,12 +12,17 @@ _queue_of = attrgetter("template.queue")
 
 
 class Links:
-    """Counts derived from the jobs. The order of their keys differs after a snapshot load."""
+    """Counts the jobs on each queue, and the references between namespaces.
+
+    The counts are derived from the jobs. Do not rely on key order, which differs after a snapshot
+    is loaded.
+    """
 
     __slots__ = ("each_host_queues", "pairs", "queue_jobs")
 
     def __init__(self) -> None:
-        # By queue, the number of jobs in each namespace, including deleted ones that still exist.
+        # By queue, the number of jobs in each namespace. Deleted jobs count while their record is
+        # kept.
         self.queue_jobs: dict[str, Counter[str]] = {}
         # How many references cross from one namespace to another. The key is the referring job's
         # namespace, then the namespace of the job that it refers to.

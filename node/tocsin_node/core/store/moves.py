@@ -1,4 +1,4 @@
-"""Stores the moves that a shard records, sends and receives."""
+"""Stores a shard's records of namespace moves, as the home, source or target shard."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ _HALTING = (Step.QUIET, Step.SEALED, Step.RELEASED, Step.PURGING)
 
 
 class Moves:
-    """The replicated records of moves. `history` and `exclusive` are used only at home.
+    """The replicated records of moves. Only the home shard uses `history` and `exclusive`.
 
     Attributes:
         history: the newest moves by epoch, oldest first. Only the last one can be unfinished.
         halted: namespaces that a move has stopped, whose jobs and runs the leader loops must skip.
-            It is derived, and is replaced when it changes.
+            The set is derived from `departure` and `arrival`, and is a new object after each
+            change.
     """
 
     __slots__ = ("arrival", "departure", "exclusive", "halted", "history")

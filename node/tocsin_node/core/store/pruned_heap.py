@@ -12,10 +12,10 @@ _Item = TypeVar("_Item", bound=tuple[Any, ...])
 
 
 class PrunedHeap(Generic[_Item]):
-    """A min-heap whose items can become outdated. It may still return those.
+    """A min-heap whose items can become outdated. `first` and `pop` may return outdated items.
 
-    To prune, it starts a new heap and moves the valid items over from the end of the old one, which
-    leaves that a heap too.
+    To prune, it starts a new heap, and each push moves a few valid items over from the old one.
+    They are taken from the end of the old list, so that the rest of that list remains a valid heap.
 
     Args:
         distinct: also drop repeats of an item. The items must then be hashable.
@@ -33,7 +33,7 @@ class PrunedHeap(Generic[_Item]):
         return len(self._new) + len(self._old)
 
     def push(self, item: _Item, most: int) -> None:
-        """Adds an item. Pruning begins if there are more than `most`."""
+        """Adds an item. Pruning begins once the heap has more than `most` items."""
         heappush(self._new, item)
         if not self._old and len(self._new) > most:
             self._old, self._new = self._new, []

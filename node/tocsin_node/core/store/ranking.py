@@ -6,10 +6,11 @@ import abc
 import heapq
 from typing import TypeVar
 
-# The rank of a holder that has grown since it was last ranked. It exceeds any usage, so the holder
-# need not call `Ranking.grew` again.
+# The `Holder.rank` of a namespace whose usage has grown since it was last put in the heap. No usage
+# exceeds this value, so further growth causes no more calls to `Ranking.grew`.
 _UNRANKED = 1 << 62
-_STALE_SPARE = 64  # the heap is rebuilt when it exceeds two entries per holder by this many
+# The heap is rebuilt when it has more than two entries per `Holder`, plus this many.
+_STALE_SPARE = 64
 
 
 class Holder(abc.ABC):
@@ -33,7 +34,10 @@ _H = TypeVar("_H", bound=Holder)
 
 
 class Ranking(dict[str, _H]):
-    """Holders by name. The heap is updated only when somebody asks for the largest."""
+    """Each namespace's `Holder` by name, with a heap that finds the one that uses the most.
+
+    The heap is updated only when `largest` is called.
+    """
 
     __slots__ = ("_grown", "_heap")
 

@@ -1,4 +1,4 @@
-"""Stores what a subscription to all namespaces needs on a cluster with shards."""
+"""Stores the state with which shards forward events to subscriptions to all namespaces."""
 
 from __future__ import annotations
 
@@ -9,11 +9,15 @@ from tocsin_node.core.relay import Position, Relayed
 
 
 class Relay:
-    """The replicated state of rules/sharding/relay.py. It is empty in a cluster without shards."""
+    """The replicated state for forwarding events to the home shard. It is empty without shards."""
 
     def __init__(self) -> None:
-        # In a shard other than home: home's subscriptions to all namespaces, without payloads.
+        # Used in shards other than home: copies of the home shard's subscriptions to all
+        # namespaces, without their payloads.
         self.copies: dict[str, Job] = {}
-        self.outbox: deque[Relayed] = deque()  # not yet confirmed by home, oldest first
-        self.dropped: dict[str, int] = {}  # by subscription, the events that found the outbox full
-        self.received: dict[int, Position] = {}  # at home, the newest position of each shard
+        # The events that the home shard has not yet confirmed receiving, oldest first.
+        self.outbox: deque[Relayed] = deque()
+        # By subscription, how many events were dropped because the outbox was full.
+        self.dropped: dict[str, int] = {}
+        # In the home shard: by shard id, the position of the newest event received from that shard.
+        self.received: dict[int, Position] = {}

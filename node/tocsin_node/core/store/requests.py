@@ -1,8 +1,11 @@
 """Remembers accepted requests, so that a repeated request is applied only once.
 
-A request's owner is the scope of its id. Without authentication ids have no scope, and the owner is
-the namespace of the request's subject, or "" if it has none. An owner's "floor" is the time of its
-newest forgotten request: a request sent at or before that time cannot be recognized as a repeat.
+Each request counts against an "owner", which is its `RequestKey.scope`: a namespace or
+`@principal`. Without authentication there are no scopes, and the owner is the namespace of the job
+or run that the request changed, or "" if there is none.
+
+An owner's "floor" is the time of its newest forgotten request. A request that was sent at or before
+that time cannot be recognized as a repeat.
 """
 
 from __future__ import annotations
@@ -19,8 +22,8 @@ from tocsin_node.core.store.shelves import front_size
 
 # One log entry may forget this many requests, plus one for each request that it adds.
 REQUESTS_DROPPED_MAX = 1_000
-# The most owners that have their own floor. Beyond that, the least recently raised floor is merged
-# into `Requests.floor_ms`, which applies to all owners.
+# The most entries in `Requests.floors`. Beyond that, the entry that was raised longest ago is
+# merged into `Requests.floor_ms`, which applies to all requests.
 FLOORS_MAX = 20_000
 
 _UNSCOPED = "*"  # the key in `Requests.floors` for the highest floor of all ids without a scope
@@ -46,7 +49,9 @@ class Requests(dict[str, Request]):
     def __init__(self, on_names: Callable[[Collection[str]], None]) -> None:
         keep_hashes(self)
         self.floor_ms = 0  # requests accepted up to this time may be forgotten, whoever owns them
-        self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, most recently raised last
+        # By owner (a namespace or `@principal`), the time of its newest request that was forgotten
+        # to make room. The most recently raised entry is last.
+        self.floors: OrderedDict[str, int] = OrderedDict()
         self.owners: Ranking[_Owner] = Ranking()
         self._drops_left = 0
         # A cache of the oldest ids, because finding the first key of a large dict is slow; see
@@ -67,11 +72,11 @@ class Requests(dict[str, Request]):
         return self.get(self.id_of(key))
 
     def floor_of(self, key: RequestKey, subject: str | None) -> int:
-        """The floor for a request: if it was accepted after this time, it is still stored.
+        """Returns a time such that, if this request was accepted after it, it is still stored.
 
         Args:
-            subject: a name with the same namespace as the request's subject, or "" if that has
-                none. None if the caller cannot tell.
+            subject: any name in the namespace of the job or run that the request changes. It is ""
+                if the request has no namespace, and None if the namespace is unknown.
         """
         floors = self.floors
         if not floors:
@@ -84,7 +89,7 @@ class Requests(dict[str, Request]):
         self._drops_left = REQUESTS_DROPPED_MAX
 
     def remember(self, request_id: str, request: Request, limits: Limits, schema: int) -> None:
-        """Keeps a new request's answer, and forgets some of those that are too old or too many."""
+        """Stores an accepted request, and forgets some old ones that exceed the limits."""
         self._add(request_id, request)
         self._drops_left += 1
         oldest_ms = request.time_ms - limits.request_retention_ms
@@ -103,7 +108,10 @@ class Requests(dict[str, Request]):
             self._add(request_id, request)
 
     def remove(self, name: str, ids: list[str]) -> None:
-        """Removes requests of one owner, oldest first, without raising a floor."""
+        """Removes requests of the owner `name`, without recording in `floors` that they are gone.
+
+        `ids` must be in order, oldest first.
+        """
         owner, kept = self.owners[name], []
         for request_id in ids:
             while (oldest := owner.ids.popleft()) != request_id:
@@ -142,7 +150,7 @@ class Requests(dict[str, Request]):
             self.floor_ms = max(self.floor_ms, self.floors.popitem(last=False)[1])
 
     def _drop(self, request_id: str) -> int:
-        """Forgets the oldest request of its owner, and returns when it was accepted."""
+        """Forgets a request, which must be its owner's oldest, and returns when it was accepted."""
         request = self.pop(request_id)
         self._front.pop(request_id, None)
         owner = self.owners[_prefix(request_id) or _prefix(request.subject)]

@@ -1,12 +1,13 @@
-"""The result of each occurrence, which outlives the record of its run.
+"""Records and looks up the result of each occurrence, which outlives the record of its run.
 
-Only what cannot be inferred is stored. An occurrence that the ledger shows as run, whose run is
-gone, and which has no stored result, succeeded, provided that it lies after the job's result floor.
-So a success writes nothing. The floor rises when a stored result is dropped.
+Successes are normally not stored, but inferred. An occurrence succeeded if the ledger shows that it
+ran, its run has been evicted, it has no stored result, and it is later than the job's "result
+floor". That floor is the time up to which results may be missing. It rises when a stored result is
+dropped.
 
-An ordinary run is recorded when it is evicted. A backfill or a retry by hand is recorded when it
-ends, as is a run that ends after one of those, so that the last run to end decides, in whatever
-order the runs are evicted.
+An ordinary run's result is stored when the run is evicted. The result of a backfill's run or a
+manual retry is stored as soon as it ends, and so is that of a run which ends after one of those.
+The last run to end therefore decides an occurrence's result, whatever the order of eviction.
 
 A coalesced occurrence with no result of its own takes the result of the run that covered it. That
 can differ from the result of the covering run's own occurrence, because `backfill --again` replaces
@@ -36,7 +37,10 @@ from tocsin_node.core.store.state import State
 
 
 class ResultReader:
-    """Looks up the results of one job. It does not see a `backfill --again` that begins later."""
+    """Looks up the results of one job's occurrences.
+
+    It reads the unfinished `backfill --again` runs once, when it is created, and misses later ones.
+    """
 
     def __init__(self, state: State, job: Job) -> None:
         self._state, self._job = state, job
@@ -45,10 +49,11 @@ class ResultReader:
         self._again = {run.nominal_time_ms: run.state for run in runs if _is_again(run)}
 
     def at(self, time_ms: int) -> RunState | None:
-        """The state of the run that decides a nominal time, which must be one of the job's.
+        """Returns the state of the run that gives one of the job's nominal times its result.
 
-        A coalesced time follows its covering run. While a time is being run again, the state is
-        not a final one. None if the time never ran, or its result is no longer known.
+        For a coalesced time, that is the run that covers it. While a time is being run again, the
+        state is not a final one. Returns None if the time never ran, or its result is no longer
+        known.
         """
         job = self._state.jobs.get(self._job.name)
         if job is None or job.deleted or job.uid != self._job.uid:
@@ -61,11 +66,14 @@ class ResultReader:
         return result
 
     def of_covering_run(self, kept: Range) -> RunState | None:
-        """The result of the times of a coalesced range that have none of their own."""
+        """Returns the result of the run that covers a COALESCED ledger range.
+
+        It applies to each time in the range that has no stored result of its own.
+        """
         return _covering_result(self._state, self._job, nominal_ms(kept.run))
 
     def floor_ms(self) -> int:
-        """After this time, a run that is gone and has no stored result succeeded."""
+        """The time after which an evicted run with no stored result must have succeeded."""
         state = self._state
         return _floor_ms(state, self._job) if state.schema >= 6 else self._job.mark_time_ms
 
@@ -133,9 +141,10 @@ def _covering_result(state: State, job: Job, time_ms: int) -> RunState | None:
 
 
 def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState | None) -> None:
-    """Saves a covering run's result separately if it could no longer be looked up.
+    """Stores the result that the run of `time_ms` gives to the other times that it covered.
 
-    It is kept for as long as the ledger has occurrences that this run covered.
+    Nothing is stored if `_covering_result` already returns `result`. Otherwise the result goes into
+    `Results.covering`, where it is kept while the ledger has occurrences that the run covered.
     """
     if state.schema < 7 or job.deleted or _covering_result(state, job, time_ms) is result:
         return
@@ -148,7 +157,7 @@ def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState
 
 
 def _floor_ms(state: State, job: Job) -> int:
-    """The job's result floor: every run with a later nominal time has a known result."""
+    """The time after which every run of the job has a known result, stored or inferred."""
     retention = state.retention
     floor = retention.since_ms if job.uid <= retention.since_index else -1
     stored = retention.results.get(job.name)
@@ -168,7 +177,8 @@ def rerun_ended(state: State, run: Run) -> None:
         return
     if _is_again(run):
         # A run that was cancelled before it could start leaves the old result in place.
-        is_failed = state.schema >= 7 and run.state is RunState.FAILED  # even without starting
+        # A failure replaces the old result even if the run never started.
+        is_failed = state.schema >= 7 and run.state is RunState.FAILED
         if (run.last_token or is_failed) and state.ledger[run.job].range_at(time_ms) is not None:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
@@ -195,7 +205,7 @@ def first_run_ended(state: State, run: Run) -> None:
 
 
 def _forget_covered(state: State, run: Run) -> None:
-    """Drops the separate results of a run's covered occurrences, so they take the run's."""
+    """Drops the stored results of the times that a run covers, so that the run's result applies."""
     stored, ledger = state.retention.results.get(run.job), state.ledger[run.job]
     for time_ms in stored.times() if stored else ():
         kept = ledger.range_at(time_ms)
@@ -212,7 +222,8 @@ def covering_run_evicted(state: State, run: Run) -> None:
 def run_evicted(state: State, run: Run) -> None:
     """Stores the result of an evicted run.
 
-    Callers may skip this for a success after `Retention.since_ms`, which can be inferred.
+    Callers may skip this for a successful run whose nominal time is after `Retention.since_ms`,
+    because such a success can be inferred.
     """
     time_ms = run.nominal_time_ms
     if state.schema < 6 or time_ms is None or run.cause is Cause.CHILD:
@@ -248,10 +259,10 @@ def _reads_as_success(state: State, name: str, time_ms: int) -> bool:
 
 
 def _is_old_success(state: State, run: Run) -> bool:
-    """Whether a run succeeded, but its job has other runs and a later time in its ledger.
+    """Whether a run succeeded and is not its job's latest, so its result need not be stored.
 
-    Such a success need not be stored. Of the runs that succeeded before the cluster began to record
-    results, only each job's newest is stored.
+    This matters for runs from before the cluster began to record results, whose success cannot be
+    inferred. Of those, only each job's newest success is stored.
     """
     return (
         run.state is RunState.SUCCEEDED

@@ -10,7 +10,8 @@ from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, RunState
 
 RESULTS_MAX = 1_000  # the most results that are stored for one job
-NAMESPACES_MAX = 100_000  # namespaces whose evictions are tracked separately
+# The most entries in `Retention.evicted`. Beyond that, they are merged under `EVERY_NAMESPACE`.
+NAMESPACES_MAX = 100_000
 EVERY_NAMESPACE = ""
 
 # A state's position in this tuple is stored in `Results.packed`, so do not reorder it.
@@ -24,8 +25,9 @@ class Results(Record, frozen=True):
     Attributes:
         floor_ms: the nominal time of the newest result that was dropped, if any.
         packed: per result, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
-        covering: by nominal time, the results of evicted runs that cover other times, where
-            `backfill --again` has given the run's own time another result. None is unknown.
+        covering: (nominal time, result) pairs for evicted runs that covered other occurrences. A
+            run is listed if `backfill --again` gave its own time another result, because the
+            covered occurrences keep the original one. None means that the result is unknown.
     """
 
     job: str

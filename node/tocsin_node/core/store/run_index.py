@@ -27,21 +27,25 @@ FINISHED_SHIFT = 3  # runs that ended within 2**3 log indexes share a bucket
 
 
 class RunIndex(msgspec.Struct, gc=False, eq=False):
-    """The runs of one job, by state. It also serves as the job's `LeaseCounter`."""
+    """The runs of one job, by state.
+
+    It also counts the job's leases, and has the fields of a `LeaseCounter` for that purpose.
+    """
 
     gate: ClassVar[None] = None
 
     name: str
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
-    watched: bool  # whether the job has a success deadline, finish deadline or automatic pause
+    watched: bool  # caches `Job.is_watched`
     # The job's ledger. Unlike the other fields, it is replicated. It is kept here to avoid a second
     # dict with an entry per job.
     ledger: Ledger | None = None
     runs: Names = ()  # all the job's runs, in order of creation
-    # The order of `pending`, `scheduled` and `active` differs after a restore, so rules must sort.
+    # A replica that loaded a snapshot has `pending`, `scheduled` and `active` in another order, so
+    # a rule that depends on their order must sort them.
     pending: Names = ()
-    scheduled: Names = ()  # the pending runs of scheduled times that no worker has been granted yet
+    scheduled: Names = ()  # the pending runs that the schedule created and that were never leased
     shuffled: bool = False  # True if `scheduled` may be out of creation order
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
@@ -124,9 +128,10 @@ class Finished:
         return list(islice(buckets[buckets.first()], most)) if buckets else []
 
     def bucket_from(self, end_index: int) -> tuple[list[str], int] | None:
-        """The first bucket of runs at or after an end index, and the index where the next starts.
+        """Returns the next group of runs that ended at or after `end_index`, or None.
 
-        It may include some that ended just before. None if there are no more.
+        The result is the runs' names, and the end index at which the following group starts. A
+        group spans several log indexes, so it may include runs that ended just before `end_index`.
         """
         key = self._buckets.first_from(end_index >> FINISHED_SHIFT)
         return None if key is None else (list(self._buckets[key]), (key + 1) << FINISHED_SHIFT)

@@ -24,9 +24,10 @@ _SUCCEEDED = RunState.SUCCEEDED
 
 
 def put_run(state: State, run: Run) -> None:
-    """Stores any new or changed run.
+    """Stores a new or changed run, and updates the indexes.
 
-    Loops that know a run's old and new state call the `leave_` and `enter_` functions directly.
+    For speed, code that already knows a run's old and new state may instead call the `leave_*` and
+    `enter_*` functions of this module directly.
     """
     name = run.name
     own = state.index_for(run)
@@ -66,7 +67,10 @@ def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
 
 
 def retire_run(state: State, name: str) -> None:
-    """Evicts a finished run, and counts it toward `RUNS_DROPPED_MAX`. All evictions call this."""
+    """Evicts a finished run, and counts it against this log entry's limit on evictions.
+
+    Every eviction must go through this function.
+    """
     state.run_drops_left -= 1
     drop_run(state, name)
 
@@ -97,14 +101,19 @@ def retain(state: State, own: RunIndex) -> None:
 
 
 def _oldest_after_partial(state: State, own: RunIndex) -> str:
-    """The run to evict if the newest in `own.done` is partial, and so hides no earlier result."""
+    """Chooses the run to evict when the newest run in `own.done` is a partial run.
+
+    A partial run covers only some parts or hosts, so its success does not replace the job's last
+    result. This returns the first run that is neither that partial run nor the one that
+    `last_finished` reports. If there is no such run, it returns the partial run.
+    """
     newest, last = next(reversed(own.done)), last_finished(state, own.name)
     kept = newest, last and last.name
     return next((name for name in chain(own.done, own.failed) if name not in kept), newest)
 
 
 def remove_run(state: State, name: str) -> Run:
-    """Removes a run in any state, and keeps no trace of it."""
+    """Removes a run in any state from the indexes and the state, without recording an eviction."""
     run = state.runs.pop(name)
     own = state.run_indexes[run.job]
     if own.outdated:
@@ -298,10 +307,10 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
 
 
 def shelve_runs(state: State, before_index: int) -> int:
-    """Makes the next oldest finished runs candidates for eviction; see shelves.py.
+    """Adds the next oldest finished runs to their namespaces' lists of eviction candidates.
 
-    One call takes all the runs that one log entry ended, and returns how many. It adds nothing if
-    they ended at or after `before_index`.
+    One call adds all the runs that one log entry ended, and returns how many. It adds nothing if
+    they ended at or after `before_index`. See shelves.py.
     """
     shelves = state.usage.finished
     start_index = shelves.next_index
@@ -350,10 +359,10 @@ LEAVE = {
 
 
 def last_finished(state: State, name: str, *, full_only: bool = False) -> Run | None:
-    """The stored run of a job that ended last. A partial run counts only if it failed.
+    """Returns the job's stored run that ended last, or None.
 
-    Args:
-        full_only: No partial run counts.
+    A partial run, which covers only some parts or hosts, is considered only if it failed. With
+    `full_only`, partial runs are never considered.
     """
     own = state.run_indexes.get(name)
     if own is None:

@@ -19,7 +19,8 @@ class Sharding:
         self.directory: dict[str, Placement] = {}
         self.ownership: dict[str, Ownership] = {}
         self.anchors: dict[str, Anchor] = {}  # by queue; the home shard decides them
-        # The index that later log entries must exceed, as set by `raise_index`. 0 between entries.
+        # The value that `State.index` must exceed after the current log entry, as requested through
+        # `raise_index`. It is reset to 0 when the entry ends.
         self.index_floor = 0
         # When a worker without shard support was last recorded, by queue, oldest first.
         self.old_workers: dict[str, int] = {}
@@ -46,7 +47,7 @@ class Sharding:
         return [shard for shard in self.live() if shard.state is ShardState.ACTIVE]
 
     def owns(self, namespace: str) -> bool:
-        """Whether this shard owns a namespace. Home owns any that is not placed elsewhere."""
+        """Whether this shard owns a namespace. The home shard owns all that no other shard has."""
         record = self.ownership.get(namespace)
         if record is not None:
             return record.phase in (Phase.ACTIVE, Phase.QUIET)

@@ -27,9 +27,10 @@ from tocsin_node.core.store.ranking import Holder, Ranking
 
 
 def front_size(count: int) -> int:
-    """How many keys to cache from the front of a dict that is used as a queue.
+    """Returns how many of the first keys to cache, for a dict of `count` keys used as a queue.
 
-    Reaching the first key scans all the deleted slots before it. This spreads that cost.
+    To find a dict's first key, CPython scans past the slots of all keys deleted before it. Reading
+    several keys at once pays for that scan less often.
     """
     return 8 + count // 256
 
@@ -95,7 +96,8 @@ class Shelves(Ranking[Shelf]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.next_index = 0  # replicated: runs that ended before this log index are shelved
+        # Runs that ended before this log index have been added to their shelves. It is replicated.
+        self.next_index = 0
 
     def shelve(self, runs: list[str], end_index: int) -> None:
         """Appends runs to their shelves. Pass all the runs that ended at `end_index`."""
@@ -105,5 +107,5 @@ class Shelves(Ranking[Shelf]):
 
 
 def runs_in(shelves: Shelves, part: str) -> Iterator[str]:
-    """The `spared` or `released` runs of all shelves, in an order that every node shares."""
+    """The `spared` or `released` runs of all shelves, in the same order on every node."""
     return chain.from_iterable(map(attrgetter(part), map(shelves.get, sorted(shelves))))

@@ -13,9 +13,10 @@ SESSIONS_MAX = 100_000
 
 
 def holder(session: SignInSession) -> str:
-    """The binding that a session counts against in `SESSIONS_MAX`.
+    """Returns the name under which a session is counted toward the shared `SESSIONS_MAX`.
 
-    Sessions are not counted by principal, because one binding can admit many principals.
+    That is the first of its bindings by name. Sessions are not counted by principal, because one
+    binding can admit many principals.
     """
     return f"binding {min((each.binding for each in session.bound), default='')}"
 
@@ -107,7 +108,7 @@ class SignIns:
         return session
 
     def changed_binding(self, session: SignInSession) -> str:
-        """The name of a binding of the session that was changed or removed since, or ""."""
+        """The name of one of the session's bindings that has changed since the sign-in, or ""."""
         for each in session.bound:
             binding = self.bindings.get(each.binding)
             if binding is None or binding.revision != each.revision:

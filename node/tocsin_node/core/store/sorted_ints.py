@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from itertools import chain
 from operator import itemgetter
 
-CHUNK_SIZE = 512  # adding or removing a value moves at most twice this many references
+# Values are stored in lists of up to twice this size, so that a change shifts only a short list.
+CHUNK_SIZE = 512
 
 _last = itemgetter(-1)
 
@@ -51,7 +52,7 @@ class SortedInts:
         return self._chunks[0][0]
 
     def first_from(self, value: int) -> int | None:
-        """The lowest value that is at least this one."""
+        """The lowest stored value that is at least `value`; None if there is none."""
         at = bisect_left(self._chunks, value, key=_last)
         if at == len(self._chunks):
             return None

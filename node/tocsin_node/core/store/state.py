@@ -87,7 +87,7 @@ class _Ledgers:
 
 
 class _ByJob:
-    """One field of the run indexes, by job name."""
+    """A view that maps a job's name to one field of its `RunIndex`, such as its pending runs."""
 
     __slots__ = ("_field", "_indexes")
 
@@ -225,17 +225,18 @@ class State:
         self.moves = Moves()
         self.relay = Relay()
         self.gates: dict[Scope, ScopeLimits] = {}
-        self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
+        self.pauses: dict[str, Pause] = {}  # by job; only holds and pauses with an end time
         self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/silence.py
-        # By job, or "" for alarms, the events that a pause holds back; see rules/withheld.py.
+        # The events whose delivery a pause has delayed, by job, or under "" for cluster alarms. See
+        # rules/withheld.py.
         self.withheld: dict[str, tuple[Withheld, ...]] = {}
-        self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
+        self.deadlines: dict[str, FinishDeadline] = {}  # `finish_within` deadlines, by run or job
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
         self.wide: dict[int, BulkOperation] = {}  # active and recently ended bulk operations, by id
         self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
         self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
-        self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
+        self.zone_rules: dict[tuple[str, str], bytes] = {}  # by time zone and tzdata release
         self.run_drops_left = 0  # how many more finished runs the current log entry may evict
         # For each job that has had a failed run and no success since, the log index of the first
         # such failure. It is maintained only while there are subscriptions.
@@ -278,7 +279,8 @@ class State:
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.families = Families()
-        # For each concurrency key, how many jobs and `strays` declare each limit.
+        # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
+        # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}
         self.failed: dict[str, Names] = {}  # failed runs by job; a job with none is not listed
         self.failed_count = 0
@@ -294,7 +296,7 @@ class State:
         self.subscriptions: dict[str, OrderedSet] = {}
         # By calendar name, the jobs that use that calendar.
         self.calendar_jobs: dict[str, OrderedSet] = {}
-        # active bulk operations by id, oldest first
+        # The active bulk operations by id, oldest first.
         self.wide_active: dict[int, BulkOperation] = {}
         # The number of references to each calendar version, by calendar name and version.
         self.calendar_uses: Counter[tuple[str, int]] = Counter()
@@ -324,7 +326,7 @@ class State:
         return None if job is None or job.deleted else job
 
     def subscription(self, name: str) -> Job:
-        """A subscription that `subscriptions` lists. It may be a copy of one in the home shard."""
+        """Returns a subscription's job, or this shard's copy if the job is in the home shard."""
         return self.relay.copies.get(name) or self.jobs[name]
 
     def spec_of(self, run: Run) -> JobSpec:
@@ -390,7 +392,10 @@ class State:
         return [*self.waiting, *self.leases]
 
     def used_queues(self) -> Iterator[str]:
-        """Yields each job's and unfinished run's queue. The state may change meanwhile."""
+        """Yields the queue of each job and of each unfinished run.
+
+        The caller may let the state change between items.
+        """
         for job in list(self.jobs.values()):
             yield job.template.queue
         for name in self.unfinished():
@@ -418,7 +423,7 @@ class State:
             counters.remove_unused()
 
     def end_entry(self) -> None:
-        """Updates the due index and the change feed, and applies any `Sharding.raise_index`."""
+        """Ends a log entry: updates `due` and `feed`, and carries out `Sharding.raise_index`."""
         if self.changed_jobs:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:
@@ -478,7 +483,10 @@ class State:
         self.changed_gates[scope] = None
 
     def spend(self, scope: Scope, gate: ScopeLimits) -> None:
-        """Stores a gate whose rate limit was drawn from, without listing it in `changed_gates`."""
+        """Stores a queue's or namespace's limits with a new level of their rate limit's bucket.
+
+        The settings are unchanged, so the scope is not added to `changed_gates`.
+        """
         self.gates[scope] = self.counters[gate.kind][gate.name].gate = gate
 
     def put_wide(self, change: BulkOperation) -> None:

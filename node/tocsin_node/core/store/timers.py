@@ -5,7 +5,7 @@ from __future__ import annotations
 from tocsin_node.core.model import FinishDeadline, Pause, Scope, ScopeKind, ScopeLimits
 from tocsin_node.core.store.pruned_heap import PrunedHeap
 
-STALE_MIN = 64  # outdated heap items that are always tolerated
+STALE_MIN = 64  # the heap is pruned when it has over two items per record, plus this many
 
 Timed = Pause | FinishDeadline | ScopeLimits
 _Item = tuple[int, str, str]  # time, table, key
@@ -42,7 +42,7 @@ class Timers:
         return first[0] if (first := self._heap.first()) else None
 
     def due(self, now_ms: int, limit: int) -> list[Timed]:
-        """The records that have ended, among the first `limit` heap items. They stay indexed."""
+        """Returns up to `limit` pauses and deadlines whose time has come. They stay in the heap."""
         found: dict[_Item, Timed] = {}
         for _ in range(limit):
             if (next_ms := self.next_ms()) is None or next_ms > now_ms:

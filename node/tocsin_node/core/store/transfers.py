@@ -1,4 +1,7 @@
-"""Stores the data of namespaces that are moving in, and the periods when moves stopped them."""
+"""Stores the data of namespaces that are being moved to this shard.
+
+It also records when moves kept each namespace from starting runs.
+"""
 
 from __future__ import annotations
 

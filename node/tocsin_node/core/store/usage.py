@@ -56,7 +56,11 @@ class Usage:
         self._grown[counter.scope[1]] = counter
 
     def rank(self) -> None:
-        """Brings the shelves and their ranking up to date. Call it before using them."""
+        """Updates `finished` and `outputs` for the namespaces whose usage has grown.
+
+        Call it before reading either, so that each such namespace has a `Shelf` and is ranked
+        correctly.
+        """
         for name, counter in self._grown.items():
             if name not in self.finished:
                 self.finished[name] = Shelf(counter, _finished_count)
@@ -147,10 +151,10 @@ class Usage:
         return len(self._unshelved.close(oldest[1]))
 
     def shelve_passed_outputs(self) -> None:
-        """Makes the old outputs that a move has brought in candidates for eviction.
+        """Adds the outputs of runs that arrived from another shard to the eviction candidates.
 
-        Eviction looks for candidates only from `outputs.next_index` on, so it would miss older
-        ones.
+        Only outputs from before `outputs.next_index` are added. Eviction looks for new candidates
+        from that index on, so it would never find them.
         """
         self.rank()
         next_index = self.outputs.next_index
