@@ -144,10 +144,10 @@ class Application:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
         All jobs are validated first. A sync changes only jobs that carry this application's label,
-        leaves paused jobs paused, and never cancels a run. If a job is no longer declared but has
-        unfinished runs, it is paused, and a later sync deletes it. An undeclared job that a person
-        paused is kept. The report names likely renames, and waiting runs that the new code cannot
-        execute (up to 1,000 runs are checked for each job).
+        does not resume a job that a person paused, and never cancels a run. If a job is no longer
+        declared but has unfinished runs, it is paused, and a later sync deletes it. An undeclared
+        job that a person paused is kept. The report names likely renames, and waiting runs that the
+        new code cannot execute (up to 1,000 runs are checked for each job).
 
         Args:
             client: Default: a client with the worker's endpoints and credentials.
@@ -160,7 +160,7 @@ class Application:
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
-                declares none of the application's stored jobs and `allow_empty` is not set.
+                declares no jobs while the application has stored ones and `allow_empty` is not set.
             ApiError: A call failed. Repeat the sync.
 
         Example:
