@@ -1,1 +1,1 @@
-"""Batched versions of the most frequent commands. Results equal those of `rules`."""
+"""Faster, batched versions of frequent commands. They give the same state as core/rules/."""

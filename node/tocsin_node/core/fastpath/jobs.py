@@ -23,7 +23,8 @@ from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcom
 from tocsin_node.core.store.jobs import add_jobs, by_namespace
 from tocsin_node.core.store.state import State
 
-_NO_REQUEST = RequestKey("", b"")  # used for the single jobs, because only the batch has an id
+# An empty request key for the jobs within a batch. Only the batch as a whole has a request id.
+_NO_REQUEST = RequestKey("", b"")
 
 _T = TypeVar("_T")
 
@@ -48,7 +49,11 @@ def create_jobs(state: State, command: CreateJobs) -> Result:
 
 
 def _create_batches(state: State, command: CreateJobs) -> Result:
-    """Has the effect of one command per batch. If that is not simple, the leader sends those."""
+    """Applies a `CreateJobs` that combines several requests (`batches`), all or nothing.
+
+    It is rejected if one of the requests is a repeat, or the jobs cannot be created in bulk. The
+    leader then proposes a separate command for each request.
+    """
     is_repeat = any(known_batch(state, key) is not None for key, _ in command.batches)
     if is_repeat or not create_all(state, command):
         return Rejected(Reason.STALE_PLAN, "these batches must be applied separately")
@@ -115,8 +120,8 @@ def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
     added_bytes = sum(map(len, payloads))
     if added_bytes and 0 < state.byte_limits.payloads < state.usage.payload_bytes + added_bytes:
         return False
-    # A job's uid is the log index that created it. If this log entry has already changed or deleted
-    # a job of the same name, that job may have the uid that the new one would get.
+    # A name that this log entry has already changed or deleted also counts as used. A job's uid is
+    # the index of the entry that created it, so the new job could get the same uid as the old one.
     if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
         return False
     return (count <= limits.jobs_per_namespace and not state.access.namespaces) or not any(

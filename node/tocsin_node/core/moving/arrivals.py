@@ -1,4 +1,7 @@
-"""The steps of a move on its target, which follows the source's decision and never a timeout.
+"""The steps of a move on its target shard.
+
+The target activates or discards its copy only when the source shard has decided so, and never on a
+timeout of its own.
 
 COPYING -> VERIFIED -> INSTALLING -> ACTIVE
    '----------'------> DISCARDED
@@ -57,13 +60,13 @@ def stage(state: State, command: StagePiece) -> Result:
 
 
 def verify(state: State, command: VerifyArrival) -> Result:
-    """Checks the complete copy against its digest.
+    """Checks the complete copy of the moved data against its digest.
 
-    It does not matter which source leader sent the copy, because each read it while the namespaces
-    were sealed against writes.
+    It does not matter which leader of the source shard sent the copy, because each read it while
+    the namespaces were sealed against writes.
 
-    From schema 7, the result is this log's time. Once that is past the seal, `activate` cannot be
-    rejected.
+    From schema 7, the result is this shard's cluster time. The source waits until that is later
+    than the time of the seal, because `activate` is rejected before then and cannot be afterwards.
     """
     time_ms = state.time_ms if state.schema >= 7 else None
     arrival = _arrival(state, command.epoch, *_UNDECIDED)

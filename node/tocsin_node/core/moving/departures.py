@@ -1,4 +1,4 @@
-"""The steps of a move on its source. Only this log decides between release and abort.
+"""The steps of a move on its source shard, which alone decides whether to complete or abort it.
 
     WAITING <-> QUIET -> SEALED -> RELEASED -> PURGING -> PURGED -> ENDED
        '----------'--------'-----> ABORTED -------------------------^
@@ -47,9 +47,10 @@ def bulk_operations(state: State, namespaces: Collection[str]) -> list[BulkOpera
 
 
 def begin(state: State, command: BeginDeparture) -> Result:
-    """Starts a move on its source, and replaces the record of the previous move.
+    """Starts a move on its source shard, and replaces the record of the previous move.
 
-    That is safe because home begins a move only after the previous one has ended.
+    The old record is no longer needed, because the home shard begins a move only after the previous
+    one has ended.
     """
     last = state.moves.departure
     if last is not None and last.epoch >= command.epoch:
@@ -57,8 +58,8 @@ def begin(state: State, command: BeginDeparture) -> Result:
     what = command.epoch, command.namespaces, command.target, command.force
     departure = Departure(*what, state.time_ms, state.time_ms)
     for namespace in command.namespaces:
-        # A namespace with no ownership record was assigned to this shard, but its `AdoptNamespace`
-        # command has not arrived yet.
+        # A missing ownership record is accepted. It means that the home shard has assigned the
+        # namespace to this shard, and the `AdoptNamespace` command has not arrived yet.
         held = state.sharding.ownership.get(namespace)
         if held is not None and (held.phase is not Phase.ACTIVE or held.epoch > command.epoch):
             message = f"shard {state.sharding.shard_id} does not own namespace {namespace}"
@@ -66,8 +67,9 @@ def begin(state: State, command: BeginDeparture) -> Result:
             state.moves.put(failed)
             return Applied()
     if state.sharding.shard_id != HOME:
-        # Make this shard's later log indexes exceed the move's epoch. `AdoptNamespace` does the
-        # same for a placement, but it may not have arrived.
+        # Make this shard's later log indexes exceed the move's epoch, which is a log index of the
+        # home shard. A watch that home served may resume here, so revisions must not go back.
+        # `AdoptNamespace` normally ensures that, but it may not have arrived yet.
         state.sharding.raise_index(command.epoch)
     _set_phase(state, departure, Phase.ACTIVE)
     state.moves.put(departure)
@@ -135,7 +137,9 @@ def _cannot_seal(state: State, namespaces: tuple[str, ...]) -> Rejected | None:
     if lease_count(state, namespaces) or bulk_operations(state, namespaces):
         return Rejected(Reason.BLOCKED, "runs or bulk operations are in progress")
     if state.schema >= 7:
-        return None  # the driver checks the ties after the seal, where it can pause
+        # The leader checks for tied namespaces after the seal instead. That takes a scan, which the
+        # leader can do in steps, whereas applying an entry blocks the event loop.
+        return None
     return tie_refusal(Ties.scanned(state), namespaces)
 
 

@@ -49,8 +49,8 @@ def begin(state: State, command: BeginMove) -> Result:
     if (refused := cannot_begin(state, command)) is not None:
         return refused
     for placement in filter(None, map(state.sharding.directory.get, command.namespaces)):
-        # This log entry also placed the namespace. The placement and the move would have the same
-        # epoch (log index), so shards could not tell which is newer.
+        # Reject the move if this same log entry assigned the namespace to its shard. Both changes
+        # would have the same epoch (log index), so shards could not tell which is newer.
         if placement.epoch == state.index:
             return _just_placed(placement.namespace)
     for namespace in command.namespaces:

@@ -21,17 +21,18 @@ from tocsin_node.core.model import (
 
 OLDEST_SNAPSHOT_VERSION = 5  # the first released version; never raise it, as old data must load
 SNAPSHOT_VERSION = 5
-# The version of the exact bytes that a state encodes to. Two nodes compare digests of their state
-# only if they have the same `FORM`.
+# Identifies the exact encoding that this release gives a state. Two nodes compare digests of their
+# state only if they have the same `FORM`, because equal states may otherwise differ in bytes.
 FORM = 7
 
 _T = TypeVar("_T")
 
 
 class _Jobs(Record, frozen=True):
-    """Jobs in a snapshot, by column. A column of equal values holds just one.
+    """Jobs in a snapshot, stored as one list (column) per field.
 
-    Most instants are stored as offsets from another column, so that they are usually equal too.
+    A column whose values are all equal stores the value once. Most times are stored as offsets from
+    another column, because the offsets are usually equal even where the times differ.
     """
 
     name: list[str]
@@ -74,7 +75,11 @@ class _Requests(Record, frozen=True):
 
 
 class _Runs(Record, frozen=True):
-    """Runs in a snapshot, by column like `_Jobs`. Equal origins and stages are stored once."""
+    """Runs in a snapshot, with one list per field.
+
+    `origins` and `stages` hold each distinct record once. `origin` and `stage` give each run's
+    position in those lists.
+    """
 
     name: list[str]
     job: list[str]

@@ -76,7 +76,8 @@ def restore_chunks(
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            # Loading filled the lists of what the current entry has changed. This clears them.
+            # Loading has filled `state.changed_gates` and similar fields, as if a log entry had
+            # changed those records. `begin_entry` clears them.
             state.begin_entry(state.index, state.time_ms)
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
@@ -89,10 +90,10 @@ def restore_chunks(
 
 
 def decode_section(chunk: bytes, other_types: Mapping[str, Any]) -> tuple[str, Any]:
-    """The name and the rows of a chunk from `Encoder.section`.
+    """Decodes a chunk that `Encoder.section` wrote, and returns its section name and rows.
 
     Args:
-        other_types: the types of sections that snapshots do not have.
+        other_types: by section name, the row types of sections that occur only in moves.
     """
     section = msgspec.msgpack.decode(chunk, type=_Section)
     if section.name in other_types:
@@ -119,10 +120,10 @@ def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
 
 
 def restore(data: bytes) -> State:
-    """Rebuilds a state, its indexes included, from `snapshot`.
+    """Rebuilds a state and its indexes from the bytes that `snapshot()` returned.
 
     Raises:
-        msgspec.DecodeError: damaged, or written by a release that this one does not know.
+        msgspec.DecodeError: the bytes are damaged, or were written by an unknown release.
     """
     return restore_chunks(_split(data))
 
@@ -218,7 +219,7 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
 
 def _load_runs(state: State, rows: _Runs) -> None:
     jobs = [state.jobs[name] for name in rows.job]
-    rows.job[:] = [job.name for job in jobs]  # share the name's string
+    rows.job[:] = [job.name for job in jobs]  # reuse each job's name object, to save memory
     templates = [
         job.template
         if version == job.version

@@ -137,7 +137,11 @@ def _load_gate(state: State, gate: ScopeLimits) -> None:
 
 
 class Table(NamedTuple):
-    """A section of immutable rows. An empty one is not written, so older nodes never see it."""
+    """Describes a snapshot section of immutable rows.
+
+    A section without rows is not written. Older nodes can therefore load a snapshot as long as the
+    sections that they do not know are empty.
+    """
 
     name: str
     row_type: Any
@@ -146,7 +150,10 @@ class Table(NamedTuple):
 
 
 def _shelf_table(resource: str, part: str) -> Table:
-    """Builds the section for a `Shelf`'s `spared` or `released` runs; see store/shelves.py."""
+    """Builds the snapshot section for one list of eviction candidates; see store/shelves.py.
+
+    `resource` is "finished" or "outputs", and `part` is "spared" or "released".
+    """
 
     def load(state: State, name: str) -> None:
         shelf = getattr(state.usage, resource)[namespace_of(name)]
@@ -157,7 +164,7 @@ def _shelf_table(resource: str, part: str) -> Table:
     )
 
 
-# Written after jobs and runs, in this order. Append new sections.
+# These sections are written after the jobs and runs, in this order. Add new sections at the end.
 TABLES = (
     Table(
         "finished", str, lambda state: chain.from_iterable(state.finished.pieces()), _load_finished

@@ -29,10 +29,11 @@ from tocsin_node.core.snapshot.tables import (
 )
 from tocsin_node.core.store.state import State
 
-CHUNK_BYTES = 1024 * 1024  # a chunk with more is split, unless it is a single row
-CHUNK_ROWS = 500  # about 100 KB, and 0.2 ms to encode
+CHUNK_BYTES = 1024 * 1024  # a larger chunk is split in two, unless it holds a single row
+CHUNK_ROWS = 500  # the most rows in one chunk; typically 100 KB, and 0.2 ms to encode
 BLOCK_ROWS = 20 * CHUNK_ROWS  # rows copied in one step
-# How many references one step copies. Each takes 10 to 20 ns, or 1 us on a CPU cache miss.
+# About how many object references one call of `Captured.copy_on` copies. Each takes 10 to 20 ns, or
+# 1 us on a CPU cache miss.
 COPIED_AT_ONCE = 10_000
 
 _T = TypeVar("_T")
@@ -93,7 +94,8 @@ class Captured(Encoder):
     from any thread.
 
     Args:
-        on_copied: called with each list of references once it is filled.
+        on_copied: called with each list of copied records. The node uses it to hide these large
+            lists from the garbage collector.
     """
 
     def __init__(
@@ -156,7 +158,7 @@ class Captured(Encoder):
         for jobs, kept in self._jobs.pieces():
             yield from self._encode_all(
                 "templates", templates.add(jobs)
-            )  # before the jobs that use them
+            )  # Templates must precede the jobs that use them.
             yield from self._encode_rows("jobs", jobs, templates.columns_of)
             ledgers = [(job.name, one) for job, one in zip(jobs, kept, strict=True) if one]
             rows = ((name, one.floor_ms, one.ranges, one.spans) for name, one in ledgers)
@@ -168,7 +170,7 @@ class Captured(Encoder):
         for (runs,) in self._runs.pieces():
             yield from self._encode_rows("runs", runs, _runs_of)
         for name, table in self._tables.items():
-            if name == "transfer_pieces":  # too large to encode many at once
+            if name == "transfer_pieces":  # these rows are large, so each gets its own chunk
                 yield from (self._encode((name, [row])) for row in table.singles())
             else:
                 yield from self._encode_all(name, table.singles())

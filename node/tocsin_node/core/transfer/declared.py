@@ -1,7 +1,7 @@
 """What a move does with each snapshot section and each field of `State`.
 
-tests/shards/test_declared.py fails for one that is missing here. To make one MOVED, read it in
-exporting.py, add it to `INSTALLERS`, and remove it in purging.py.
+tests/shards/test_declared.py fails if a section or field is missing here. A MOVED section must also
+be read in exporting.py, listed in `INSTALLERS` in installing.py, and deleted in purging.py.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import enum
 
 
 class Kind(enum.Enum):
-    MOVED = "moved"  # a namespace's rows go with it
-    COPIED = "copied"  # home decides, and every shard has a copy
+    MOVED = "moved"  # a namespace's rows move with it to the target shard
+    COPIED = "copied"  # the home shard has the original, and every other shard has a copy
     LOCAL = "local"  # each shard, or each process, has its own
     DERIVED = "derived"  # an index, which follows from the other fields
 
@@ -43,7 +43,9 @@ SECTIONS = {
     # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
     "gates": MOVED,
     "halts": MOVED,
-    "hosts": MOVED,  # those of its queues, which the source keeps; home's are also copied
+    # The hosts of the moved jobs' queues are sent, and the source keeps them too. The home shard's
+    # hosts are also copied to every shard.
+    "hosts": MOVED,
     "incidents": MOVED,
     "jobs": MOVED,
     "ledger": MOVED,
@@ -66,8 +68,8 @@ SECTIONS = {
     "requests": MOVED,
     "reruns": MOVED,
     "results": MOVED,
-    # The time at which this shard began to record results is not copied. It is stored as
-    # `Results.floor_ms` of each moved job that is older.
+    # The time at which this shard began to record results does not move. Instead, each moved job
+    # that was created before that time gets it as its `Results.floor_ms`.
     "results_since": LOCAL,
     "runs": MOVED,
     "shard": LOCAL,
@@ -84,9 +86,9 @@ SECTIONS = {
     "transfers": LOCAL,
     "versions": MOVED,
     "wide": MOVED,
-    "withheld": MOVED,  # except for alarms
+    "withheld": MOVED,  # events about cluster alarms stay on their shard
     "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
-    "zones": MOVED,  # home's are also copied
+    "zones": MOVED,  # the home shard's zones are also copied to every shard
 }
 
 # If an attribute of `State` has public fields of its own, each is listed as `attribute.field`,
@@ -170,7 +172,7 @@ FIELDS = {
     "relay.received": LOCAL,
     "reported": MOVED,
     "requests": MOVED,
-    "requests.floor_ms": MOVED,  # the target takes the higher one
+    "requests.floor_ms": MOVED,  # the target keeps the higher of its own and the source's
     "requests.floors": MOVED,
     "requests.owners": DERIVED,
     "reruns": MOVED,
@@ -213,7 +215,7 @@ FIELDS = {
     "transfers.is_installing": DERIVED,
     "transfers.pieces": LOCAL,
     "transfers.purging": DERIVED,
-    "tzdata": LOCAL,  # a new shard starts with home's
+    "tzdata": LOCAL,  # a new shard starts with the home shard's tzdata release
     "usage": DERIVED,  # except for the lists of eviction candidates, which are LOCAL
     "versions": MOVED,
     "waiting": DERIVED,

@@ -5,8 +5,8 @@ unit is a list of snapshot chunks that one log entry installs together. The last
 `Manifest`.
 
 Eviction continues while the export is read. Each job is therefore read at one instant, with its
-runs, ledger, versions and results. The markers of how much was evicted are read after the records
-that they describe.
+runs, ledger, versions and results. The records of how far eviction has come are read after the runs
+and requests, so that they account for everything that the export lacks.
 """
 
 from __future__ import annotations
@@ -85,13 +85,16 @@ _OF_JOBS = (
     "streaks",
     "dropped_events",
 )
-# These sections are installed after all jobs, because the state discards them while it has no
-# subscriptions.
+# These sections are installed after all jobs. The state keeps them only while it has a
+# subscription, and that subscription may be one of the moved jobs.
 _AFTER_JOBS = ("failing", "reported")
 
 
 def export(state: State, namespaces: Collection[str]) -> Iterator[bytes]:
-    """Yields the pieces of the export. An empty value is no piece: it lets the caller pause."""
+    """Yields the namespaces' data in pieces.
+
+    Between pieces it also yields empty bytes, which only give the caller a chance to pause.
+    """
     reader, pending = _Reader(state, namespaces), bytearray()
     for unit in reader.units():
         if unit:
@@ -111,12 +114,18 @@ def operation_namespace(operation: BulkOperation) -> str:
 
 
 def is_own_request(request: Request) -> bool:
-    """Whether a request moves with its namespace. A change of access rules stays at home."""
+    """Whether a stored request of a namespace moves with that namespace.
+
+    Requests that changed access rules have an empty subject, and stay in the home shard.
+    """
     return bool(request.subject)
 
 
 class _Reader:
-    """Reads the state once. Its methods yield units, or `_PAUSE` where the caller may pause."""
+    """Reads the moved namespaces' data from the state, for one export.
+
+    Its methods yield encoded units of rows, or `_PAUSE` where the caller may pause.
+    """
 
     def __init__(self, state: State, namespaces: Collection[str]) -> None:
         self._state = state
@@ -132,7 +141,8 @@ class _Reader:
         self._outputs: dict[int, list[str]] = defaultdict(list)
 
     def units(self) -> Iterator[bytes]:
-        yield from self._bulk_operations()  # first, because runs and requests name their ids
+        # Bulk operations come first, because runs and requests refer to their ids.
+        yield from self._bulk_operations()
         yield from self._calendars()
         yield from self._jobs()
         yield from self._by_end("finished", self._finished, list)
@@ -293,8 +303,8 @@ class _Reader:
     def _shared(self) -> Iterator[bytes]:
         """Exports the namespaces' remaining records, and the hosts and time zones that they use.
 
-        Those records are their limits, open incidents and eviction markers, and the periods when
-        moves stopped them.
+        Those records are each namespace's limits, its open incidents, the end index of its newest
+        evicted run, and the periods in which moves stopped it.
         """
         state, names = self._state, self._namespaces
         gates = [state.gates.get((ScopeKind.NAMESPACE, name)) for name in names]
@@ -352,8 +362,8 @@ def _in_slices(rows: list[_T], visit: Callable[[_T], None]) -> Iterator[bytes]:
 def _results(state: State, job: Job) -> Results | None:
     """Returns a job's stored results for export.
 
-    If the job is older than the recording of results, its result floor is raised to the time when
-    this shard began recording, because the target shard does not know that time.
+    If the job was created before this shard began to record results, `Results.floor_ms` is raised
+    to that beginning. The target shard would otherwise infer that the job's earlier runs succeeded.
     """
     retention = state.retention
     results = retention.results.get(job.name)

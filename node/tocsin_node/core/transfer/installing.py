@@ -26,7 +26,7 @@ from tocsin_node.core.transfer.purging import remove_some
 STEP_ROWS = 2_000  # a step ends once it has installed this many rows or bytes
 STEP_BYTES = 512 * 1024
 
-# Installs the decoded rows of a section, given its name.
+# A function that installs the decoded rows of a section. Its third argument is the section's name.
 _Installer = Callable[[State, Transfer, str, Any], None]
 # The row types of the sections that occur only in moves, and not in snapshots.
 _ROW_TYPES: dict[str, Any] = {
@@ -62,13 +62,17 @@ def install_step(state: State, epoch: int) -> bool:
         state.transfers.put(transfer)
         return False
     state.transfers.drop(epoch)
-    # The change feed lacks the runs that arrived, so it cannot answer for earlier revisions.
+    # The installed runs are missing from the change feed, so a watch that resumes from an earlier
+    # revision must not rely on the feed.
     state.feed.forget(state.index)
     return True
 
 
 def _take(state: State, transfer: Transfer, size: int) -> tuple[bytes, Transfer]:
-    """The next bytes of the stream. Pieces are removed once they are read."""
+    """Reads the next `size` bytes of the received pieces, and deletes each fully read piece.
+
+    Returns the bytes, and the `Transfer` with its read position advanced.
+    """
     pieces, number, offset = state.transfers.pieces, transfer.piece, transfer.offset
     parts = []
     while size:
@@ -211,7 +215,10 @@ def _hosts(state: State, transfer: Transfer, name: str, rows: list[Host]) -> Non
 
 
 def _zone_rules(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
-    """Keeps each zone's rules in order of release, because the oldest are dropped first."""
+    """Adds time zone rules, and keeps each zone's versions sorted by tzdata release.
+
+    The order matters because a zone's first stored version is the first to be dropped.
+    """
     rules = state.zone_rules
     for key, release, data in rows:
         if (key, release) not in rules:

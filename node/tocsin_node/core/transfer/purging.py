@@ -39,16 +39,19 @@ def purge_step(state: State, namespace: str, jobs: Sequence[str] = ()) -> bool:
     """Removes part of the data of a namespace that this shard no longer owns. True when done.
 
     Args:
-        jobs: if any are given, only these are removed, from the last. That needs no scan.
+        jobs: if not empty, this step removes only these jobs, starting with the last in the list.
+            The leader supplies them so that replicas need not scan all jobs.
     """
     record = state.sharding.ownership.get(namespace)
     if record is None or record.phase in (Phase.ACTIVE, Phase.QUIET, Phase.SEALED):
         return True
     if record.phase is Phase.RECEIVING:
-        return True  # `install_step` removes the older copy
+        # The namespace is moving back to this shard, and `install_step` will remove its old data.
+        return True
     if not jobs:
         return remove_some(state, [namespace])
-    state.retention.evicted.setdefault(namespace, 0)  # see `_removals`
+    # This entry keeps `has_data` true until `_removals` has deleted everything else.
+    state.retention.evicted.setdefault(namespace, 0)
     prefix = f"{namespace}/"
     _take_step(_remove_listed(state, [name for name in jobs if name.startswith(prefix)]))
     state.transfers.purging.pop(namespace, None)
@@ -61,7 +64,7 @@ def remove_some(state: State, namespaces: Iterable[str]) -> bool:
 
 
 def _take_step(removals: Iterator[None]) -> bool:
-    """Makes the removals of one step. True if there are no more."""
+    """Performs up to `STEP_RECORDS` removals. Returns True if none are left."""
     return sum(1 for _ in islice(removals, STEP_RECORDS)) < STEP_RECORDS
 
 
@@ -114,12 +117,13 @@ def _remove_jobs(state: State, namespace: str) -> Iterator[None]:
         cache[namespace] = [name for name in state.jobs if name.startswith(prefix)]
     for _ in _remove_listed(state, cache.get(namespace, [])):
         if namespace not in state.jobs_by_namespace:
-            cache.pop(namespace, None)  # now, because the step may end here
+            # Drop the cache before yielding, because the caller may never resume this generator.
+            cache.pop(namespace, None)
         yield
 
 
 def _remove_listed(state: State, names: list[str]) -> Iterator[None]:
-    """Removes jobs from the end of a list, and from the state unless they are already gone."""
+    """Pops each name from the end of `names`, and deletes that job and its runs if they exist."""
     while names:
         yield from _remove_runs(state, names[-1])
         if (job := names.pop()) in state.jobs:
@@ -151,7 +155,8 @@ def _operations(state: State, namespace: str) -> Iterator[int]:
 
 def _fences(state: State, namespace: str) -> Iterator[str]:
     prefix, fences = f"{namespace}/", state.fences
-    # Calling `fence_namespace` for every fence of the shard would take too long.
+    # Narrow the fences down by prefix first, because calling `fence_namespace` for every fence of
+    # the shard would take too long.
     if namespace in fences.held:
         likely = [
             r for r, fence in fences.items() if r.startswith(prefix) or fence.run.startswith(prefix)
