@@ -1,1 +1,1 @@
-"""The services of the API: proto requests in, proto responses out."""
+"""The handlers of the API's RPCs, with their routing and access checks."""

@@ -101,7 +101,8 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         _watch(proto, stored, stored.watch)
     proto.finished = stored.finished
     if (failure := state.alerts.unplannable.get(stored.name)) is not None:
-        # Leave out the exclusion note: computing it needs the planner, which fails for this job.
+        # Leave `exclusion_note` empty. Computing it means evaluating the job's schedule, which is
+        # known to fail for this job.
         _plan_alert(proto, failure)
     elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
@@ -247,11 +248,11 @@ def _schedule(proto: job_pb2.Schedule, stored: Schedule) -> None:
 
 
 def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0) -> run_pb2.Run:
-    """Converts a run.
+    """Converts a run to its API message.
 
     Args:
-        waits_for: why a waiting run has not been granted yet, from the leader's memory.
-        progress: 0..1, from the leader's memory.
+        waits_for: why a waiting run has not started yet. Only the leader knows this.
+        progress: the fraction done (0 to 1) that the worker reported. Only the leader knows this.
     """
     spec = state.spec_of(stored)
     proto = run_pb2.Run(
@@ -357,7 +358,11 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
 
 
 def _incident(proto: run_pb2.Event, kind: EventKind, stored: Incident) -> None:
-    """Also describes the incident as an error, which is all that an older sender can show."""
+    """Fills in the details of an event that reports jobs as blocked or no longer blocked.
+
+    The details are repeated as text in the error fields, because a notification worker of an older
+    release can show only those.
+    """
     for name in stored.__struct_fields__:
         if name not in ("jobs", "since_ms"):
             setattr(proto.incident, name, getattr(stored, name))

@@ -1,4 +1,4 @@
-"""Explains to users how calendars affect a job's times or previewed times."""
+"""Builds the notes that tell users which scheduled times a calendar skips or moves."""
 
 from __future__ import annotations
 
@@ -19,19 +19,23 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.schedule import exclusion_of, load_zone, local_text
 
-FAR_MS = 600 * 366 * 24 * 3_600 * SECOND_MS  # beyond the end of all schedules
+FAR_MS = 600 * 366 * 24 * 3_600 * SECOND_MS  # a time far in the future, used as "no end"
 
 
 @dataclass(frozen=True, slots=True)
 class Excluded:
-    """What happens to an excluded nominal time."""
+    """What happens to a scheduled time that a calendar excludes."""
 
     note: str
-    moved_to_ms: int | None  # None: it is skipped
+    moved_to_ms: int | None  # when the run happens instead; None if the time is skipped
 
 
 def note_of(state: State, job: Job) -> str:
-    """Why a calendar or a pending replan keeps a job from firing on schedule; "" if none does."""
+    """Returns a note on why a job will not fire on schedule, or "" if there is nothing to note.
+
+    Either its calendars exclude its next times, or a bulk operation, such as a calendar edit, has
+    yet to recompute its next time.
+    """
     change = bulk.holding(state, job) if state.wide_active else None
     if change is not None:
         return (
@@ -97,7 +101,10 @@ def all_excluded_warning(
     policy: OnExcluded,
     after_ms: int,
 ) -> str:
-    """Returns the warning for a preview whose times are all skipped, with any next run time."""
+    """Returns the warning for a preview in which calendars skip every time shown.
+
+    The warning names the next allowed time, if one is found.
+    """
     spec = JobSpec(
         "preview", schedules=tuple(schedules), exclusions=tuple(names), on_excluded=policy
     )

@@ -1,12 +1,12 @@
-"""ExportRuns: finished runs in the order of their end, from a cursor.
+"""Implements ExportRuns, which pages through finished runs in the order in which they ended.
 
-The order is (log index of the end, name), which is the same on every node. So a cursor needs no
-state in the server and survives a leader change.
+Runs are sorted by the log index at which they ended, and then by name. That order is the same on
+every node, so a cursor needs no state in the server and survives a leader change.
 
-A gap means that runs were evicted before they were exported. The watermark is the highest end index
-of any evicted run. A cursor stores the watermark of the first request, or of the last reported gap.
-A page reports a gap if the current watermark is above the stored one and has reached the cursor's
-position. So each gap is reported once.
+A gap means that runs were evicted before they were exported. To detect one, the export uses a
+watermark: the highest log index at which any evicted run had ended. A cursor stores the watermark
+as of the first request, or as of the last reported gap. A page reports a gap if the watermark has
+risen since then and has reached the cursor's position. So each gap is reported once.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tocsin_node.service import _convert
 from tocsin_node.service._filters import RunFilter
 from tocsin_node.service._pages import CHECK_EVERY, Page, Slice, decode_token, encode_token
 
-SCANNED_MAX = 50_000  # runs examined for one page
+SCANNED_MAX = 50_000  # most runs examined for one page
 
 
 class Cursor(NamedTuple):
@@ -61,7 +61,7 @@ async def export_page(
             break
         if held:  # A cursor must not name a run that the caller may not see.
             last = run.end_index, run.name
-    # Checked last, because runs can be evicted while the scan pauses.
+    # Check for a gap only after the scan, because runs can be evicted while the scan pauses.
     watermark = watermark_of(state, parent)
     response.gap = watermark > start.watermark and _reaches(state, parent, watermark, start)
     known = watermark if response.gap else start.watermark

@@ -45,8 +45,8 @@ from tocsin_node.core.store.state import State
 
 LABEL = "label."
 PARAM = "param."
-# The filter that matches everything. Some calls require it, as they treat an empty filter as a
-# mistake.
+# The filter that matches everything. Calls that cancel or retry by filter need it to select all
+# runs, because they treat an empty filter as a mistake.
 ALL = "*"
 
 _TERM = re.compile(r"([a-z_]+)(<=|>=|=|<|>)(.*)", re.DOTALL)
@@ -94,7 +94,7 @@ QUEUE_TERMS = "paused or limited with =true or =false"
 class RunFilter:
     tests: tuple[RunTest, ...] = ()
     with_children: bool = False  # child runs match only if the filter has a term about children
-    parent: str = ""  # if set, only this run's children match
+    parent: str = ""  # a run's name; if set, only the children of that run match
     reads_params: bool = False
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
@@ -129,11 +129,11 @@ def run_filter(
     is_export: bool = False,
     operates: Callable[[str], bool] = lambda job: False,
 ) -> RunFilter:
-    """Parses a filter of runs; see `RUN_TERMS`.
+    """Parses a filter of runs. `RUN_TERMS` lists the allowed terms.
 
     Args:
-        operates: whether the caller may see the parameters of a job's runs. No other run matches a
-            term about them, so a filter cannot be used to guess a value.
+        operates: whether the caller may see the parameters of a job's runs. A `param.` term matches
+            only the runs of such jobs, so a filter cannot be used to guess a hidden value.
     """
     tests, words, with_children, parent = [], set(), False, ""
     terms = _terms(text, faults, RUN_TERMS)
@@ -156,7 +156,7 @@ def run_filter(
 
 
 def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
-    """The runs of a job that a filter may match: its own, then its children, oldest first."""
+    """Returns the names of a job's runs, oldest first, then of its child runs if `wanted` asks."""
     own = state.run_indexes.get(job)
     if own is None:
         return []
@@ -186,7 +186,10 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
 
 
 def _run_text(run: Run, spec: JobSpec) -> str:
-    """Returns the text that `text=` searches, without error messages, which viewers may not see."""
+    """Returns the text of a run that a `text=` term searches.
+
+    Error messages are left out, because callers with only the viewer role may not see them.
+    """
     kind = run.attempts[-1].error_kind if run.attempts else ""
     return " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind))).casefold()
 
@@ -221,7 +224,7 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
 
 
 def _param_test(term: _Term, operates: Callable[[str], bool]) -> RunTest:
-    """Compares by the parameter's type, so that 1.50 matches the number 1.5."""
+    """Returns the test for a `param.` term. It compares typed values, so 1.50 matches 1.5."""
     wanted: dict[str, object] = {}
     for kind in ParamType:
         with contextlib.suppress(ValueError):

@@ -2,7 +2,8 @@
 
 A page token holds the position of the next page and a digest of the list's parameters, so it is
 rejected for any other list. It refers to no server state, so any node can serve the next page. Raft
-and the API share one event loop, so every long scan must yield through `Slices`.
+and the API share one event loop, so every long scan must pause regularly, using a time slice from
+`Slices`.
 """
 
 from __future__ import annotations
@@ -24,14 +25,17 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 # Maximum size of a page, well below the message limit of 4 MiB.
 PAGE_BYTES_MAX = 3 * 1024 * 1024
-TOKEN_CHARS_MAX = 2_048  # fits a worker id and an instance id of 128 four-byte characters
+# The longest page token accepted. The token of a list of workers must fit: it holds a worker id and
+# an instance id, each of up to 128 four-byte characters.
+TOKEN_CHARS_MAX = 2_048
 
-CHECK_EVERY = 64  # items between two checks of the time slice
-# A scan pauses for this many iterations of the event loop. With only one, Raft commits slow down.
+CHECK_EVERY = 64  # a scan checks whether it must pause after this many items
+# A scan pauses for this many iterations of the event loop. Pausing for only one iteration slows
+# Raft's commits down.
 TURNS_BETWEEN = 10
 
 BUCKET_MAX = 2_000
-SORTED_AT_ONCE = 10_000  # names per sort, which takes a few milliseconds
+SORTED_AT_ONCE = 10_000  # most names sorted in one step, which takes a few milliseconds
 
 
 class Slices:
@@ -46,7 +50,10 @@ class Slices:
 
 
 class Slice(TimeSlice):
-    """A request's time slice. Its pauses last longer than those of the leader's background work."""
+    """Limits how long a request computes before it pauses to let other tasks run.
+
+    It pauses for longer than a plain `TimeSlice`, which the leader's background work uses.
+    """
 
     def __init__(self, clock: ClusterClock, one_pause: asyncio.Semaphore) -> None:
         super().__init__(clock)
@@ -98,7 +105,7 @@ def encode_token(position: Position, *parameters: str) -> str:
 
 
 def decode_token(text: str, *parameters: str) -> Position | None:
-    """Returns the position that a page follows; None for the first page.
+    """Returns the position at which the previous page ended, or None if the token is empty.
 
     Raises:
         RequestError: PAGE_TOKEN_INVALID, if the token does not belong to this list.

@@ -1,4 +1,8 @@
-"""A sorted index of runs, for shards whose runs are out of order after a namespace moved in."""
+"""A sorted index of runs, for a shard that has received a namespace from another shard.
+
+A shard normally stores its runs in time order. The runs of a namespace that moved in break that
+order, so lists need this index instead.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +24,17 @@ _Key = TypeVar("_Key", bound=tuple[Any, ...])
 
 
 class RunOrder(Generic[_Key]):
-    """Runs sorted by a key. Requests extend the order, and rebuild it after a namespace moves.
+    """Keeps runs sorted by a key.
+
+    A request calls `update` before it reads. That adds the new runs, or rebuilds the whole index if
+    a namespace has moved in since the last call.
 
     Args:
-        key: returns a run's sort key, which starts with a cluster time and ends with its name, or
-            None to leave the run out.
+        key: returns a run's sort key, which starts with a cluster time and ends with the run's
+            name. It returns None to leave the run out.
         index: returns the log index at which a run got its key.
-        since: yields at least the runs that got their key after an index. The state may change
-            between items.
+        since: yields the names of at least those runs that got their key after a given log index.
+            The state may change between items.
     """
 
     def __init__(
@@ -39,7 +46,7 @@ class RunOrder(Generic[_Key]):
     ) -> None:
         self._replica = replica
         self._key, self._index, self._since = key, index, since
-        self._keys: list[_Key] = []  # includes keys of runs that are gone
+        self._keys: list[_Key] = []  # sorted; may include keys of runs that no longer exist
         self._basis: object = None
         self._until = 0
         self._one_update = asyncio.Lock()
@@ -63,13 +70,16 @@ class RunOrder(Generic[_Key]):
             return until
 
     def after(self, key: _Key) -> Iterator[tuple[_Key, Run | None]]:
-        """Yields the later keys in order, each with its run, or None if the key is outdated."""
+        """Yields the keys after `key` in order, each with its run.
+
+        The run is None if it no longer exists or its key has changed.
+        """
         while keys := self._keys[(at := bisect_right(self._keys, key)) : at + KEYS_AT_ONCE]:
             yield from map(self._with_run, keys)
             key = keys[-1]
 
     def before(self, key: _Key) -> Iterator[tuple[_Key, Run | None]]:
-        """Yields the earlier keys in descending order, each with its run, or None if outdated."""
+        """Like `after`, but yields the keys before `key`, in descending order."""
         while keys := self._keys[max(0, (at := bisect_left(self._keys, key)) - KEYS_AT_ONCE) : at]:
             yield from map(self._with_run, reversed(keys))
             key = keys[0]

@@ -2,10 +2,10 @@
 
 request --> find matching runs --> SweepRuns, SweepRuns, ... , SweepRuns(last) --> response
 
-Each batch is its own log entry, so the node does other work in between. Such a request (a sweep)
-outlives its call, and a call with the same request id joins it. After a leader change the caller
-retries, and the new leader continues from the state. `core_runs.concerns` decides which runs still
-need the change.
+Such a request is called a sweep. Each batch is its own log entry, so the node does other work in
+between. A sweep keeps running after its call has returned, and a later call with the same request
+id waits for the same sweep. After a leader change the caller repeats the request, and the new
+leader changes the runs that still need it, as decided by `core_runs.concerns`.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class SweepRequest:
     ignore_needs: bool = False
 
     def as_of(self, time_ms: int) -> SweepRequest:
-        """Limits the request to the runs that it could have changed at a cluster time."""
+        """Returns the request, limited to runs created (for a retry: ended) by `time_ms`."""
 
         def existed(run: Run, spec: JobSpec) -> bool:
             since_ms = run.end_time_ms if self.retry else run.create_time_ms
@@ -70,11 +70,12 @@ class Sweeps:
     def __init__(self, replica: Replica, slices: Slices) -> None:
         self._replica = replica
         self._slices = slices
-        self._tasks: dict[str, tuple[bytes, asyncio.Task[Sweep]]] = {}  # by request id
+        # The request digest and the task of each running sweep, by request id.
+        self._tasks: dict[str, tuple[bytes, asyncio.Task[Sweep]]] = {}
         self._limit = NodeLimit(replica, shares.BULK_OPERATIONS, SWEEPS_MAX)
 
     async def close(self) -> None:
-        """Cancels all sweeps. A leader continues each one when its request is repeated."""
+        """Stops the tasks of all sweeps. A leader resumes a sweep when its request is repeated."""
         tasks = [task for _, task in self._tasks.values()]
         for task in tasks:
             task.cancel()
@@ -83,12 +84,13 @@ class Sweeps:
     async def change(
         self, key: RequestKey, sweep: SweepRequest, *, holder: str, timeout: float
     ) -> Sweep:
-        """Starts or joins a sweep. Returns its result, or its progress if it takes long.
+        """Starts a sweep, or waits for the running one that has the same request id.
 
-        The caller must have passed a read barrier.
+        Returns the sweep's result, or its progress so far if it does not finish in time. The caller
+        must have passed a read barrier, so that the local state is current.
 
         Args:
-            holder: the namespace or principal charged for a new sweep under `SWEEPS_MAX`.
+            holder: the namespace or principal whose share of `SWEEPS_MAX` a new sweep uses.
 
         Raises:
             RequestError, RaftError: as for any write. Batches already applied stay applied.
@@ -119,14 +121,16 @@ class Sweeps:
     ) -> Sweep:
         """Extends a finished sweep to the matching runs that have since moved to this shard.
 
-        Their old shard refuses to change runs while they move. The client then repeats its request,
-        and the repeat gets here.
+        While a namespace is moving, its old shard refuses to change its runs. The client then
+        repeats its request, and this method changes the runs that have arrived here.
         """
         state = self._replica.state
         arrival, known = state.moves.arrival, state.requests.find(key)
         if arrival is None or known is None:
             return swept
-        if swept.is_copy:  # the shard that did the work reports it
+        # The counts in `swept` were copied from another shard by a move. That shard reports them
+        # itself, so do not count them again.
+        if swept.is_copy:
             swept = Sweep(done=True)
         has_arrived = arrival.step is ArrivalStep.ACTIVE
         again = structs.replace(key, id=f"{key.id}.{arrival.epoch}.{has_arrived:d}")

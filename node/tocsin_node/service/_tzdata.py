@@ -1,7 +1,8 @@
 """The calls behind `tocsin cluster tzdata`: status, preview and apply.
 
-A new tzdata release is applied only when every member has it. The preview and the change both use
-the planner, so they agree. A bulk operation replans the jobs (core/rules/zones.py).
+A new tzdata release is applied only when every member has it. Applying it starts a bulk operation
+that recomputes the next time of each affected job (core/rules/zones.py). The preview uses the same
+planning code, so the two agree.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from tocsin_node.schedule import (
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import CHECK_EVERY, Page, Slices, decode_token, encode_token
 
-PAGE_JOBS_MAX = 5_000  # jobs examined per page, even if few of them have a changed time
+PAGE_JOBS_MAX = 5_000  # most jobs examined for one page, even if few of them have a changed time
 AHEAD_MS = 2 * 366 * DAY_MS  # how far a preview looks for the first occurrence that moves
 SORTED_PART = 5_000
 BEGIN_TRIES = 5
@@ -53,8 +54,8 @@ class _Update:
     """The differences between the installed tzdata and the rules that the cluster stores."""
 
     release: str
-    changed: dict[str, str]  # current release of each zone whose rules change
-    rules: Mapping[str, str]  # release of each zone in use, after the update
+    changed: dict[str, str]  # for each zone whose rules change, its release before the update
+    rules: Mapping[str, str]  # for each zone in use, its release after the update
     # A cache of (old calendar, updated calendar), keyed by the `id()` of the old one. Holding on to
     # the old one keeps Python from reusing that id.
     calendars: dict[int, tuple[CalendarSpec, CalendarSpec]] = field(default_factory=dict)
@@ -159,9 +160,10 @@ class Tzdata:
         return _Update(database.release, changed, rules)
 
     async def _arrived_rules(self) -> list[tuple[str, str]]:
-        """The zone and release of rules that are in use although the shard has chosen others.
+        """Returns each (zone, release) that is in use, but is not this shard's release of the zone.
 
-        Jobs and calendars keep their rules when they move from another shard.
+        This happens because jobs and calendars keep their zone rules when they move here from
+        another shard.
         """
         state, pace = self._replica.state, self._slices.begin()
         others = state.zone_rules.keys() - state.zones.items()
@@ -194,7 +196,7 @@ class Tzdata:
             yield name
 
     def _move(self, update: _Update, job: Job) -> cluster_pb2.TzdataMove | None:
-        """Returns the first occurrence whose time the update changes; None if none in two years."""
+        """Returns a job's first occurrence that the update moves, or None if none in two years."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         calendars = tuple(map(update.calendar, state.calendars_of(job.template)))
         schedules, plan = planner.by_rules(state, job, update.rules, calendars)
@@ -224,7 +226,10 @@ class Tzdata:
     def _later(
         self, update: _Update, job: Job, schedules: tuple[Schedule, ...], now_ms: int
     ) -> tuple[str, int | None, int | None] | None:
-        """Finds the first later occurrence whose time changes: its zone, old time and new time."""
+        """Looks beyond a job's next occurrence for one that the update moves.
+
+        Returns that occurrence's zone, old time and new time, or None if there is none.
+        """
         after_ms = max(now_ms, job.mark_time_ms)
         for before, after in zip(job.template.schedules, schedules, strict=True):
             key = zones.zone_of(before)

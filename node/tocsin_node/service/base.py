@@ -1,7 +1,8 @@
-"""The write path that services share: plan on the current state, propose, and retry on conflict.
+"""The write path that services share: build a command, propose it, and retry on a conflict.
 
-It also handles repeated requests. A response that needs no write is returned only after a read
-barrier, so it never comes from a deposed leader's stale state.
+It also recognizes repeated requests. A response that needs no write is returned only after a read
+barrier (a wait until the local state holds every acknowledged write), so it never comes from a
+deposed leader's stale state.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # most tries of one write under concurrent changes
 
-# Before a job is changed, its overdue occurrences are decided, in at most this many log entries. A
-# job that is due every second and is a day behind needs 87.
+# Before a job is changed, each of its overdue occurrences must be run or skipped. This is the most
+# log entries that may be spent on that. A job that is due every second and is a day behind needs
+# 87.
 SETTLE_STEPS_MAX = 1_000
 
 _T = TypeVar("_T")
@@ -37,7 +39,10 @@ _CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 @dataclass(frozen=True)
 class Known:
-    """A response that needs no write. It is valid only if it was computed from current state."""
+    """Wraps a response that a write call can give without proposing a command.
+
+    `ServiceBase._change` returns it only if the state it was computed from is known to be current.
+    """
 
     answer: Any
 
@@ -46,16 +51,17 @@ Decide = Callable[[], Command | Known]
 
 
 async def settled(decide: Callable[[], _T], replica: Replica, *, timeout: float) -> _T:
-    """Returns `decide()`, first deciding overdue occurrences if too many for one log entry.
+    """Returns `decide()`, after working off the job's overdue occurrences if necessary.
 
-    Each such step is committed on its own, so a call that times out keeps its progress for the
-    retry.
+    `decide` raises `planner.Backlog` if the job has too many overdue occurrences for one log entry.
+    This function then commits an entry for some of them, and calls `decide` again. A call that
+    times out therefore keeps its progress for the retry.
     """
     for _ in range(SETTLE_STEPS_MAX):
         try:
             return decide()
         except planner.Backlog as behind:
-            with contextlib.suppress(Refused):  # lost a race; plan again
+            with contextlib.suppress(Refused):  # a concurrent change came first; try again
                 await replica.execute(behind.step, timeout=timeout)
     raise RequestError("OVERLOADED", "too many overdue occurrences must be processed first; retry")
 
@@ -92,11 +98,13 @@ class ServiceBase:
         self._replica = replica
 
     async def _change(self, decide: Decide, context: CallContext, *, name: str = "") -> Any:
-        """Plans and proposes a write, retrying on conflicts, and returns its result.
+        """Proposes the command that `decide` builds, and returns its result.
 
-        If a bulk operation has yet to replan the job `name`, that is done first.
+        If a concurrent change conflicts with the command, `decide` is called again. If a bulk
+        operation has yet to recompute the next time of the job `name`, that is done first.
 
-        A rejection, or a response without a command, is returned only after a read barrier.
+        An error or a `Known` response from `decide` reaches the caller only after a read barrier
+        has made sure that the local state is current.
         """
         is_current = False
         for attempt in range(REPLANS_MAX):
@@ -111,7 +119,7 @@ class ServiceBase:
             if isinstance(decided, Command):
                 refused_now = machine.refusal(self._replica.state, decided)
                 if refused_now is not None and not is_current:
-                    decided = None  # the local state may be stale, so plan again once it is current
+                    decided = None  # the state may be stale, so decide again after a read barrier
                 elif refused_now is not None and refused_now.reason not in _CONFLICTS:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):
@@ -129,14 +137,14 @@ class ServiceBase:
         raise RequestError("STALE_PLAN", "update conflicted with concurrent changes; retry")
 
     async def _replan_now(self, name: str, context: CallContext) -> None:
-        """Replans a job now, if a bulk operation has yet to reach it."""
+        """Recomputes a job's next time at once, if a bulk operation has yet to do so."""
         state = self._replica.state
         for _ in range(REPLANS_MAX):
             job = state.job(name) if state.wide_active else None
             step = planner.replan(state, job, self._replica.clock.now_ms()) if job else None
             if step is None:
                 return
-            with contextlib.suppress(Refused):  # lost a race; plan again
+            with contextlib.suppress(Refused):  # a concurrent change came first; try again
                 await self._replica.execute(step, timeout=context.timeout_s())
 
     async def _execute(self, command: Command, context: CallContext) -> Any:
@@ -166,7 +174,7 @@ class ServiceBase:
         return context.request_key(request_id, digest(method, *body), now_ms, namespace)
 
     def _require_syntax(self, crons: Iterable[str]) -> None:
-        """Rejects expressions that an older member could not evaluate if it became the leader."""
+        """Rejects cron syntax that a member on an older release could not evaluate as leader."""
         if self._replica.state.schema < 5 and any(parse_cron(each).extended for each in crons):
             self._require_schema(5)
 
@@ -177,7 +185,7 @@ class ServiceBase:
             raise status.of_rejected(refused.rejected) from None
 
     def _repeated(self, key: RequestKey) -> int | None:
-        """The log index of this same request, if it was accepted earlier.
+        """Returns the log index at which this request was accepted earlier, or None if it is new.
 
         Raises:
             RequestError: REQUEST_ID_REUSED, if a different request used its id.

@@ -26,7 +26,7 @@ from tocsin_node.service.context import CallContext
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
 PREVIEW_S = 10 * 366 * DAY_S  # how far ahead a preview looks
-LOOK_DAYS = 200  # days searched between two checks of the time slice
+LOOK_DAYS = 200  # days that a preview searches before it checks whether it must pause
 _WEEKDAYS = (
     calendar_pb2.WEEKDAY_SUNDAY,
     calendar_pb2.WEEKDAY_MONDAY,
@@ -39,7 +39,7 @@ _WEEKDAYS = (
 
 
 class CalendarService(ServiceBase):
-    """Serves from this node's replica. service/routing.py decides which calls reach it."""
+    """The RPCs of CalendarService. service/routing.py decides which node handles a call."""
 
     def __init__(self, replica: Replica, slices: Slices, zones: ZoneKeeper) -> None:
         super().__init__(replica)
@@ -157,7 +157,7 @@ class CalendarService(ServiceBase):
             if at % CHECK_EVERY == 0:
                 await pace.pause_if_expired()
             if name not in self._replica.state.calendars:
-                continue  # deleted meanwhile
+                continue  # the calendar was deleted while this loop paused
             proto = self._shown(name)
             if not page.takes(proto.ByteSize()):
                 last = response.calendars[-1].name
@@ -217,7 +217,7 @@ class CalendarService(ServiceBase):
         return response
 
     def _by_rules(self, spec: CalendarSpec) -> CalendarSpec:
-        """Pins a calendar to the cluster's stored rules for its zone."""
+        """Returns the calendar, set to use the tzdata release that the cluster has for its zone."""
         return replace(spec, rules=self._replica.state.zones.get(spec.time_zone, ""))
 
     def _stored(self, name: str) -> Calendar:
@@ -230,7 +230,11 @@ class CalendarService(ServiceBase):
         return shown(self._replica.state, self._stored(name))
 
     def _answer(self, changed: object) -> calendar_pb2.Calendar:
-        """Converts a write's result. A repeated request may find that the calendar is deleted."""
+        """Converts the result of a write to a calendar message.
+
+        Raises CALENDAR_NOT_FOUND if the request was a repeat and the calendar has since been
+        deleted.
+        """
         if isinstance(changed, calendar_pb2.Calendar):
             return changed
         if changed is None:

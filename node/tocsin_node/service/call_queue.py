@@ -1,8 +1,9 @@
 """Bounds the calls that a node handles at once. Waiting calls are served round-robin by principal.
 
-A call waits on the node that handles it, after its permission was checked, so nobody can use up
-another namespace's share. Each message of a trigger stream counts as a call. Other streams do not
-wait here, and so neither do heartbeats and reports.
+A call waits on the node that handles it, and only after its permission was checked. So a caller
+cannot use up the waiting places of a namespace in which it has no role. Each message of a trigger
+stream counts as a call. Other streams do not wait here, so workers' heartbeats and reports never
+do.
 """
 
 from __future__ import annotations
@@ -65,10 +66,10 @@ class CallQueue:
         """Waits until the call may run, and counts it as running until the `async with` ends.
 
         Args:
-            namespace: one that the request names and the caller has a role in, or "".
+            namespace: a namespace that the request names and the caller has a role in, or "".
 
         Raises:
-            RequestError: too many calls are waiting, or this one's deadline is near.
+            RequestError: too many calls are waiting, or this call's deadline is near.
         """
         caller = context.caller
         # Without authentication all callers are the same, so namespaces take turns instead.

@@ -52,7 +52,8 @@ class ClusterService(MemberMethods, DiagnosticMethods):
 
     Args:
         folder: holds backups while they are sent. The node removes leftovers at startup.
-        worker_count: counts this node's sessions on any of the given queues; None means all.
+        worker_count: counts the workers connected to this node that serve any of the given queues.
+            Given None, it counts all workers.
     """
 
     def __init__(
@@ -136,7 +137,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise RequestError(
                 "NODE_NOT_FOUND",
                 f"there is no node {shown(node_id)}",
-                detail={"node": node_id[:64]},  # the plain id, as programs read this field
+                detail={"node": node_id[:64]},  # not quoted, because programs read this field
             )
         # Confirm leadership first, so that a deposed leader changes nothing.
         await self._replica.engine.confirm_leadership(timeout=context.timeout_s())

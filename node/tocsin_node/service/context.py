@@ -27,18 +27,20 @@ class CallContext:
         cluster_id: the cluster the caller expects to reach, if it named one.
         forwarded: the call must not be forwarded again. Any caller can set this.
         relay: the caller cannot reach the leader, and asks this node to relay the stream.
-        shard: the call is pinned to this shard, which alone must answer it.
-        is_part: the request is one shard's part of a batch. The shard rejects it if its id may be
-            recorded for the whole batch; see shards/spanning/unsplit.py.
-        shard_aware: the caller knows the error reasons of shards.
+        shard: the shard that the caller named, if any. That shard alone must answer the call.
+        is_part: the request is one shard's part of a batch that was split between shards. The shard
+            rejects the part if the whole batch may have been applied under the same request id,
+            before the cluster had shards; see shards/spanning/unsplit.py.
+        shard_aware: the caller understands the errors that only a cluster with shards returns.
         allow_partial: a read that spans shards may leave out those that cannot answer.
         missing: the shards that such a read left out.
         owner: the shard that answered a call for one namespace; set by routing.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
-        caller, action: who is calling which method; set by the guard.
+        caller, action: who is calling which method; set during authentication.
         namespace: the namespace that the request names, if it names exactly one.
-        accepted_ms: for a repeated change by filter, when the first shard accepted it; else 0.
+        accepted_ms: if the call repeats a request to cancel or retry runs by filter, the earliest
+            cluster time at which any shard accepted that request; otherwise 0.
     """
 
     time_remaining: Callable[[], float | None]
@@ -67,7 +69,11 @@ class CallContext:
     def request_key(
         self, request_id: str, digest: bytes, now_ms: int, namespace: str = ""
     ) -> RequestKey:
-        """Builds a write's key. It does not depend on the token, so retries survive a rotation."""
+        """Builds the key by which a repeat of this write is recognized.
+
+        The request id is stored under the namespace or principal, not the access token. So a repeat
+        is still recognized after the caller's token has been replaced.
+        """
         sent_ms = min(self.request_time_ms, now_ms)  # the caller's clock may be ahead
         if self.caller is ANONYMOUS:
             return RequestKey(request_id, digest, sent_ms)

@@ -19,7 +19,7 @@ from tocsin_node.security.reloading import NodeCertificates, RootAdmins
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.run_logs import log_stores
 
-PROBE_WITHIN_S = 2.0  # less than a client waits for one try
+PROBE_WITHIN_S = 2.0  # shorter than a client's timeout for one try of the call
 
 
 class DiagnosticMethods:
@@ -63,7 +63,10 @@ class DiagnosticMethods:
         return response
 
     async def _probe_disk(self) -> DiskProbe:
-        """Times a few synced writes. Callers share one probe, so a stuck disk blocks one thread."""
+        """Times a few synced writes to the disk.
+
+        Concurrent callers share one probe, so a stuck disk blocks only one thread.
+        """
         if self._disk_probe is None or self._disk_probe.done():
             config, node_id = self._replica.config, self._replica.engine.node_id
             self._disk_probe = spawn(
@@ -81,7 +84,10 @@ class DiagnosticMethods:
         return {peer.id: reason for peer, reason in zip(peers, reasons, strict=True)}
 
     async def _web_faults(self) -> dict[str, str]:
-        """Tests the ports over which run logs are copied, for the members that are up."""
+        """Connects to the web port of each reachable member, and returns the errors by node id.
+
+        Run logs are copied between members over that port.
+        """
         up = {peer.id for peer in self._replica.engine.peer_status() if peer.reachable}
         urls = {node: url for node, url in log_stores(self._replica).items() if node in up}
         reasons = await asyncio.gather(*map(_web_fault, urls.values()))

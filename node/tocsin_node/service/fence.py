@@ -1,4 +1,8 @@
-"""FenceService: validates requests. core/rules/fence.py decides who may advance a fence."""
+"""FenceService: reads and advances fences.
+
+A fence records the highest fencing token that has been used for a named resource. This module
+validates the requests, and core/rules/fence.py decides whether a fence may advance.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ class FenceService(ServiceBase):
             )
         faults.refuse_if_any()
         require_advance(self._replica.state, context.caller, run, request.fencing_token, resource)
-        # A repeat changes nothing, so it needs no request id.
+        # Repeating this command is harmless, so it needs no request id.
         command = AdvanceFence(run, request.fencing_token, resource, ttl_ms)
         fence = await self._execute(command, context)
         assert isinstance(fence, Fence), f"AdvanceFence gave {fence!r}"

@@ -25,7 +25,10 @@ _ROLES = {
 
 
 class ShardHooks(Protocol):
-    """Extends the methods for members and leaders to all shards. Each may raise RequestError."""
+    """The extra steps that member and leader calls take when the cluster has shards.
+
+    Each method may raise RequestError.
+    """
 
     def check_addition(self, node_id: str, addresses: Mapping[str, str]) -> None: ...
 
@@ -38,7 +41,7 @@ class ShardHooks(Protocol):
         """Sets `join_progress` for the members that do not vote in every shard yet."""
 
     async def keep_leader(self, leader_id: str) -> None:
-        """Stops leader balancing from undoing an operator's transfer."""
+        """Stops the automatic balancing of shard leaders from undoing an operator's transfer."""
 
 
 class MemberMethods:
@@ -119,7 +122,7 @@ class MemberMethods:
             )
 
     def _recorder(self, target: str, context: CallContext) -> Callable[[], Awaitable[object]]:
-        """Returns a function that adds the call to the access log, which needs schema 5."""
+        """Returns a function that records the call in the access log. Recording needs schema 5."""
         action = RecordAction(RequestKey("", b"", actor=context.actor()), target)
         return lambda: self._replica.execute(action, timeout=context.timeout_s(), reserved=True)
 

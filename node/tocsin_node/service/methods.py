@@ -25,32 +25,33 @@ class Route(Enum):
     """Which node handles a call."""
 
     LEADER = auto()  # a follower forwards the call
-    LEADER_STREAM = auto()  # on a follower, the handler redirects the caller
+    LEADER_STREAM = auto()  # a stream; on a follower, its handler sends the caller to the leader
     LOCAL = auto()  # the node that received the call
     LOCAL_IF_STALE_OK = auto()  # LOCAL if the request sets `stale_ok`, otherwise LEADER
     LOCAL_IF_UNNAMED = auto()  # LOCAL if the request names no stored job, otherwise LEADER
 
 
 class Scope(Enum):
-    """Which shard handles a call, unless the caller has pinned it to one.
+    """Which shard handles a call, unless the caller names a shard.
 
     In every scope, a request that names exactly one namespace goes to the shard that holds it.
     """
 
-    OWNER = auto()  # the namespace's shard, or any shard if the request names no namespace
-    SPANS = auto()  # the receiving node splits the call and merges the responses
+    OWNER = auto()  # the shard that holds the namespace; any shard if the request names none
+    SPANS = auto()  # the receiving node asks several shards, and merges their responses
     HOME = auto()
     SHARD = auto()  # the shard whose port was called
-    # Like SHARD. But if the caller names a shard, that shard's replica on this same node answers.
+    # PROCESS is like SHARD, but if the caller names a shard, this node's replica of it answers.
     PROCESS = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One RPC, named `Service/Method`. No others are served.
+    """One RPC, named `Service/Method`. A node serves only the RPCs listed in `METHODS`.
 
     Attributes:
-        subject: finds the namespaces that a request names, if the permission does not.
+        subject: returns the namespaces that a request names, which decide its shard. If None,
+            `permission.namespaces` is used.
     """
 
     name: str
@@ -65,7 +66,7 @@ class Method:
         return PATH_PREFIX + self.name
 
     def namespaces(self, request: Any) -> list[str]:
-        """The distinct namespaces that a request names. They may be invalid."""
+        """Returns the distinct namespaces that a request names, without validating them."""
         return list(dict.fromkeys((self.subject or self.permission.namespaces)(request)))
 
     def is_local(self, request: Any) -> bool:

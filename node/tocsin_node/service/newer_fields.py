@@ -1,7 +1,7 @@
 """Keeps a node from forwarding a request to an older leader that would ignore part of it.
 
-The Python client checks the cluster's command schema before it sends such a request. Other callers
-may not.
+The Python client checks the cluster's command schema before it sends a request with newer fields.
+Other clients might not, so the node checks too.
 """
 
 from __future__ import annotations

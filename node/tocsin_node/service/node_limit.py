@@ -1,4 +1,4 @@
-"""Shares a limit of one node between namespaces, by the rule of core/shares.py."""
+"""Per-node limits, such as on open watches, that namespaces share under core/shares.py."""
 
 from __future__ import annotations
 

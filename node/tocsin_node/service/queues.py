@@ -1,7 +1,8 @@
 """QueueService: the limits and pauses of queues and namespaces, and their run counts.
 
-Only the state machine checks a change against the state. Waiting runs are counted on request, in
-time slices, so that dispatching a run updates no counters.
+This module validates a request's fields, and leaves the checks against stored data to the state
+machine. Waiting runs are counted by a scan when a caller asks, so that dispatching a run does not
+have to update counters.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from tocsin_node.service.context import CallContext
 
 RATE_INTERVAL_MS_MAX = 31 * DAY_MS
 
-_Counts = Counter[tuple[str, bool]]  # unfinished runs, by name and whether they are leased
+# Counts of unfinished runs. The key is the queue or namespace name, and whether they are leased.
+_Counts = Counter[tuple[str, bool]]
 
 _KINDS = {
     queue_pb2.QUEUE_KIND_UNSPECIFIED: ScopeKind.QUEUE,
@@ -53,7 +55,7 @@ class _Limits:
 
 
 class Sharing(Protocol):
-    """What a change to a queue needs from the other shards; see shards/control/queues.py."""
+    """Coordinates a change to a queue with the other shards; see shards/control/queues.py."""
 
     async def check_limit(self, queue: str, timeout_s: float) -> None: ...
 
@@ -63,7 +65,7 @@ class Sharing(Protocol):
 
 
 class QueueService(ServiceBase):
-    """Serves from this node's replica. service/routing.py decides which calls reach it.
+    """The RPCs of QueueService. service/routing.py decides which node handles a call.
 
     Args:
         workers: returns the workers that are connected to this node.
@@ -156,8 +158,9 @@ class QueueService(ServiceBase):
         faults.refuse_if_any()
         sharing = self._sharing(kind, name)
         if sharing is not None and (kind, name) not in self._replica.state.gates:
-            # An earlier try may have deleted the limits here without reaching the other shards.
-            # Wait for them before this try fails with "not found".
+            # An earlier try of this request may have deleted the limits here without reaching the
+            # other shards. Wait until those shards have caught up, before this try fails with "not
+            # found".
             await sharing.confirm(name, context.timeout_s())
         await self._execute(commands.DeleteGate(key, kind, name, etag), context)
         if sharing is not None:
@@ -165,7 +168,11 @@ class QueueService(ServiceBase):
         return queue_pb2.DeleteQueueResponse()
 
     def _sharing(self, kind: ScopeKind, name: str) -> Sharing | None:
-        """Returns `sharing` for a queue if there are shards. Raises WRONG_SHARD outside shard 0."""
+        """Returns `self.sharing` if a change must be coordinated with other shards, else None.
+
+        That is the case for a queue, but not a namespace, in a cluster with shards. Only shard 0
+        may change a queue, so any other shard raises WRONG_SHARD.
+        """
         if kind is not ScopeKind.QUEUE:
             return None
         if self._replica.config.shard_id:
@@ -254,7 +261,7 @@ class QueueService(ServiceBase):
         return response
 
     def _visible(self, kind: ScopeKind, caller: Caller) -> frozenset[str] | None:
-        """The names that the caller may read; None for all."""
+        """The names of the queues or namespaces that the caller may read; None means all."""
         if kind is ScopeKind.QUEUE:
             return caller.visible_queues(self._replica.state.access)
         return None if caller.sees_totals else caller.scopes[Role.VIEWER]
@@ -281,7 +288,7 @@ class QueueService(ServiceBase):
         return counts
 
     async def _names(self, kind: ScopeKind) -> set[str]:
-        """The names that have stored limits, jobs or workers, whether or not they have runs."""
+        """The queues or namespaces that have stored limits, jobs or workers, even without runs."""
         state = self._replica.state
         names = {name for of, name in state.gates if of is kind}
         if kind is ScopeKind.NAMESPACE:
@@ -308,7 +315,7 @@ class QueueService(ServiceBase):
 
 
 def _kind(value: int, field: str, faults: Violations) -> ScopeKind:
-    kind = _KINDS.get(value)  # type: ignore[call-overload]  # any number may come
+    kind = _KINDS.get(value)  # type: ignore[call-overload]  # a caller may send any number
     if kind is None:
         faults.expected(field, value, "QUEUE_KIND_QUEUE, QUEUE_KIND_NAMESPACE")
         return ScopeKind.QUEUE

@@ -3,14 +3,15 @@
 Every call and stream passes `Router.admit` before its request is decoded. A unary call then passes
 `Router.route`:
 
-    the request is local, or this node is the serving leader --> the handler
-    this node is elected but not serving yet ------------------> LEADER_NOT_READY
+    any node may answer, or this node leads and is ready ------> the handler
+    this node is elected but not ready yet --------------------> LEADER_NOT_READY
     no leader is known ----------------------------------------> NO_LEADER
     the call was already forwarded ----------------------------> NOT_LEADER
     otherwise -------------------------------------------------> the leader's response, unchanged
 
-Streams are redirected by their handlers, or relayed on request (api/relay.py).
-`LeaderStatus` is only a hint: Raft rejects a deposed leader's work.
+Streams are not forwarded here. A stream's handler sends the caller to the leader, unless the caller
+asks this node to relay the stream (api/relay.py). `LeaderStatus` may be out of date. That is safe,
+because Raft rejects a deposed leader's work.
 """
 
 from __future__ import annotations
@@ -48,15 +49,18 @@ class LeaderStatus(Protocol):
 
     @property
     def serves(self) -> bool:
-        """Whether this node leads, has committed in its term, and runs its leader loops."""
+        """Whether this node is the leader and is ready for calls.
+
+        It is ready once it has committed an entry in its term and runs the leader loops.
+        """
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, even if it does not serve yet."""
+        """Whether this node is the elected leader, even if it is not ready for calls yet."""
 
     @property
     def leader_id(self) -> str | None:
-        """The known leader's id. It is this node's only while this node leads."""
+        """The leader's id, or None if unknown. A deposed leader never returns its own id."""
 
     @property
     def term(self) -> int: ...
@@ -108,7 +112,8 @@ class Router:
             try:
                 return await handler(request, context)
             except NotLeader:
-                # Nothing entered the log, so the request can go to the new leader.
+                # This node lost leadership before it logged anything for the request, so the
+                # request can safely be forwarded to the new leader.
                 if context.forwarded or self._leadership.leads or self._other_leader() is None:
                     raise
         if self._leadership.leads:

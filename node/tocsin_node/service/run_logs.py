@@ -67,7 +67,11 @@ def _locate(
 
 
 def _key(run: str, token: int, start_time_ms: int) -> str:
-    """Includes the start time, because a run name and token can be used again after a restore."""
+    """Returns the key under which an attempt's log is stored.
+
+    The key includes the start time, because a run name and fencing token can be used again after a
+    restore.
+    """
     return hashlib.sha256(f"{run}\n{token}\n{start_time_ms}".encode()).hexdigest()
 
 
@@ -84,7 +88,10 @@ def _writable_key(state: State, caller: Caller, wanted: log_pb2.LocateLogRequest
 
 
 def log_stores(replica: Replica) -> dict[str, str]:
-    """Returns the URL of each member's log store, except loopback ones that others cannot reach."""
+    """Returns, by node id, the URL of each member's web process, which stores run logs.
+
+    A member is left out if other hosts can reach its API but its web address is a loopback one.
+    """
     members, listed = replica.engine.members, replica.config.web_urls()
     return {
         node: listed.get(node) or f"{'http' if is_loopback(address) else 'https'}://{address}"

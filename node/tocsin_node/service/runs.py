@@ -1,8 +1,8 @@
 """RunService: reads, cancels, retries, reschedules and watches runs.
 
-Any node serves a watch from its applied state. A watch has no queue: it repeatedly reads the runs
-that changed after its revision. A slow reader therefore costs no memory, sees each run's newest
-state instead of every step, and can resume on another node.
+Any node serves a watch from its own state. A watch does not buffer changes: it repeatedly reads the
+runs that changed after the last revision that it sent. A slow reader therefore costs no memory,
+sees each run's newest state instead of every step, and can resume on another node.
 """
 
 from __future__ import annotations
@@ -54,15 +54,15 @@ from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
-HEARTBEAT_MS = 2_000  # on an idle watch; the API promises one at least every 5 s
-# Delay after a change, so that a burst of changes is sent in one frame.
+HEARTBEAT_MS = 2_000  # time between an idle watch's heartbeats; the API promises at most 5 s
+# A watch waits this long after a change, so that a burst of changes is sent in one response.
 COALESCE_S = 0.02
 PIECE_RUNS = 10_000  # run names that a watch reads at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
-JOBS_LISTED_MAX = 100  # most jobs listed in the dry run of a filter
-# A revision of at least this value stands for a cluster time instead of a log index; see
-# shards/spanning/watch.py.
+JOBS_LISTED_MAX = 100  # most jobs listed when cancelling or retrying by filter as a dry run
+# A watch revision is normally a log index. One of at least this value encodes a cluster time
+# instead, for watches that span shards; see shards/spanning/watch.py.
 TIME_BASE = 2**62
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
@@ -75,7 +75,7 @@ log = logging.getLogger(__name__)
 
 
 class RunService:
-    """Serves from this node's replica. service/routing.py decides which unary calls reach it."""
+    """The RPCs of RunService. service/routing.py decides which node handles a unary call."""
 
     def __init__(
         self,
@@ -100,7 +100,10 @@ class RunService:
         replica.subscribe(self._on_changes)
 
     async def close(self) -> None:
-        """Ends watches and sweeps so that the server can stop. Callers resume on other nodes."""
+        """Ends watches and bulk cancels or retries, so that the server can stop.
+
+        Their callers resume them on other nodes.
+        """
         self._closed = True
         for watch in self._watches:
             watch.changed.set()
@@ -181,14 +184,18 @@ class RunService:
     async def admit_export(
         self, request: run_pb2.ExportRunsRequest, context: CallContext
     ) -> tuple[Parent, RunFilter, Page]:
-        """Checks the request, and waits until the state is current."""
+        """Validates an export request, and waits until the local state is current.
+
+        Returns the namespaces or job that the caller may export, the filter, and an empty page.
+        """
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
         wanted = _filter(request.filter, parent, context, faults, is_export=True)
         page = Page(admission.page_size(request.page_size, faults))
         faults.refuse_if_any()
         await self._fresh(False, context)
-        self._replica.require_schema(6)  # Earlier schemas do not record evictions.
+        # An export must report runs that were evicted, which schemas before 6 do not record.
+        self._replica.require_schema(6)
         self._refuse_undone(0)
         return context.caller.narrow(parent), wanted, page
 
@@ -278,11 +285,14 @@ class RunService:
         return run_pb2.RescheduleRunResponse(run=self._shown(run))
 
     async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> int:
-        """Returns when this shard accepted the request, or 0 if it is new.
+        """Checks the request id of a call that cancels or retries by filter.
+
+        Returns the cluster time at which this shard first accepted the request, or 0 if it is new.
 
         Raises:
-            RequestError: REQUEST_ID_REUSED. Without authentication, all namespaces share their
-                request ids, although a sharded cluster records them by namespace.
+            RequestError: REQUEST_ID_REUSED, if a different request used the id. Without
+                authentication, an id must be unique across all namespaces. A cluster with shards
+                stores ids per namespace, so the ids of every namespace are checked.
         """
         await self._fresh(False, context)
         requests, reason = self._replica.state.requests, getattr(request, "reason", "")
@@ -325,9 +335,10 @@ class RunService:
     def _key(
         self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
     ) -> RequestKey:
-        """Builds a request key.
+        """Builds the key by which a repeat of this request is recognized.
 
-        With shards, the key belongs to the namespace, so that it follows a move to another shard.
+        With shards, the key is stored under the namespace, so that it goes along when the namespace
+        moves to another shard.
         """
         key = context.request_key(request_id, body, self._replica.clock.now_ms())
         is_sharded = self._replica.state.sharding.is_sharded
@@ -364,7 +375,10 @@ class RunService:
     async def recall_named(
         self, request: _ChangeRequest, context: CallContext
     ) -> list[run_pb2.ItemResult]:
-        """The results of the first runs of a request that came before the cluster had shards."""
+        """Returns the stored results of a request that was first sent before there were shards.
+
+        The results cover the named runs in order, as far as that first try got.
+        """
         names = run_names(request, faults := Violations())
         if isinstance(request, run_pb2.RetryRunsRequest):
             body = digest(_retry_method(request), names)
@@ -373,7 +387,7 @@ class RunService:
         return self._recall(self._key(context, request.request_id, body), names)
 
     def _recall(self, key: RequestKey, names: tuple[str, ...]) -> list[run_pb2.ItemResult]:
-        """The stored results of the batches that `_change` has applied under a key."""
+        """Returns the stored result for each run in the batches already applied under `key`."""
         refusals: list[Reason | None] = []
         while (at := len(refusals)) < len(names):
             known = self._replica.state.requests.find(
@@ -389,8 +403,9 @@ class RunService:
     ) -> list[run_pb2.ItemResult]:
         """Changes the named runs in batches, each one a log entry with its own request id.
 
-        The first batch uses the caller's id, and the others derived ids that no caller can choose.
-        After a leader change, a retry gets the stored results of applied batches and does the rest.
+        The first batch uses the caller's id. Later batches add a suffix to it, which gives ids that
+        no caller can choose. After a leader change, a repeated request gets the stored results of
+        the applied batches, and then applies the remaining ones.
         """
         results: list[run_pb2.ItemResult] = []
         while (at := len(results)) < len(names):
@@ -470,7 +485,7 @@ class RunService:
             await self._replica.engine.read_barrier(timeout=context.timeout_s())
 
     def _shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
-        """Converts a run, adding its wait reason and progress from the leader's memory."""
+        """Converts a run, adding why it waits and its progress, which only the leader knows."""
         waits_for = self._dispatcher.explain(run, sees) if run.state in _WAITING else ""
         progress = 0.0
         if run.state is RunState.LEASED:
@@ -507,7 +522,11 @@ class RunService:
                 self._watches.discard(watch)
 
     def _refuse_undone(self, revision: int) -> None:
-        """Rejects a revision from before a restore or compaction, because changes would be lost."""
+        """Raises RequestError if a watch that resumes at `revision` could miss changes.
+
+        That is so if the cluster was restored after that revision, or no longer keeps the changes
+        since then. It also raises while a restored cluster is not ready yet.
+        """
         state, incarnation = self._replica.state, self._replica.engine.cluster_incarnation
         if incarnation not in ("", state.incarnation):
             raise RequestError("LEADER_NOT_READY", "the restored cluster is not ready yet; retry")
@@ -569,7 +588,7 @@ class RunService:
             if until < state.index:
                 watch.changed.set()
             return
-        watch.changed.set()  # there may be another batch
+        watch.changed.set()  # more changes may follow this batch, so do not sleep after it
         # Read the revisions before sending anything. A run that changes while frames are being sent
         # is sent again in a later batch.
         revisions = [state.runs[name].revision for name in piece]
@@ -595,9 +614,11 @@ class RunService:
             yield frame
 
     async def _changed_before_feed(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
-        """Returns changed runs for a revision older than `state.feed`, the list of recent changes.
+        """Returns the next batch of changed runs for a watch that is too far behind for the feed.
 
-        Scans all runs once into `watch.backlog`. Also returns the revision that the scan covers.
+        The feed (`state.feed`) lists only recent changes. So this method scans all runs once into
+        `watch.backlog`, and takes batches from there. It also returns the log index that the scan
+        covers.
         """
         runs = self._replica.state.runs
         if not watch.backlog:
@@ -612,7 +633,7 @@ class RunService:
         names: list[str] = []
         while watch.backlog and len(names) < PIECE_RUNS:
             revision, changed = watch.backlog.popleft()
-            for name in changed:  # a run that has changed again is sent later
+            for name in changed:  # a run that has changed since the scan is left for a later batch
                 found = runs.get(name)
                 if found is not None and found.revision == revision:
                     names.append(name)
@@ -621,7 +642,7 @@ class RunService:
 
 @dataclass(eq=False, slots=True)
 class _Watch:
-    """One watch stream: its filter, the revision that it has been sent, and its wake-up event."""
+    """One watch stream: its filter, the revision up to which it has sent, and its wake-up event."""
 
     parent: Parent
     filter: RunFilter
@@ -656,7 +677,11 @@ async def _is_set_within(event: asyncio.Event, timeout: float) -> bool:
 def _filter(
     text: str, parent: Parent, context: CallContext, faults: Violations, *, is_export: bool = False
 ) -> RunFilter:
-    """Parses the filter of a read. Refuses a term about parameters that no run could match."""
+    """Parses the filter of a list, export or watch.
+
+    Only operators may see parameters. A `param.` term raises PERMISSION_DENIED if the caller is not
+    an operator for any of the requested runs.
+    """
 
     def operates(job: str) -> bool:
         return context.caller.operates(job)  # The caller's roles can change during a watch.
@@ -675,7 +700,10 @@ def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> boo
 
 
 def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:
-    """Returns the runs that can match, oldest first; None if all runs must be scanned."""
+    """Returns the runs of the requested job or parent run, oldest first, from an index.
+
+    Returns None if no index fits the request, so that all runs must be scanned.
+    """
     if wanted.parent:
         return state.families.children.get(wanted.parent, ())
     own = state.run_indexes.get(parent.job)
@@ -687,7 +715,7 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
 def _may_have_arrivals(state: State) -> bool:
     """Whether runs may have moved here from another shard, and so be out of creation order.
 
-    A restore forgets past moves, so any restored shard counts.
+    A restore erases the record of past moves, so this is true for any restored shard.
     """
     is_restored = state.sharding.is_sharded and state.restored is not None
     return state.moves.arrival is not None or is_restored

@@ -22,7 +22,11 @@ from tocsin_node.service.workers.service import WorkerService
 
 
 class Services:
-    """All services. Create them before the engine starts, so indexes build as the state loads."""
+    """The RPC services of one Raft group.
+
+    Create them before the Raft engine starts, so that they build their indexes while the stored
+    state is loaded.
+    """
 
     def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
         replica, dispatcher = group.replica, group.dispatcher
@@ -67,7 +71,7 @@ class Services:
         )
 
     def forget_scans(self) -> None:
-        """Makes the next calls scan again, because namespaces have moved."""
+        """Drops the cached summaries, which are outdated once a namespace has moved in or out."""
         self.overview.forget()
         self.stalls.forget()
         self.usage.forget()

@@ -37,13 +37,15 @@ DOMAIN = "tocsin.v1"
 # Retry delays that are suggested to clients.
 ELECTION_RETRY_MS = 200
 OVERLOAD_RETRY_MS = 1_000
-# gRPC clients reject more than 8 KiB of metadata; the rest is left for the other headers.
+# The largest error status sent. gRPC clients reject more than 8 KiB of metadata, and the other
+# headers need some of that.
 STATUS_BYTES_MAX = 7_000
-ITEM_BYTES_MAX = 3_500  # per item of a batch, so that 1,000 errors fit in one response
+ITEM_BYTES_MAX = 3_500  # largest error for one item of a batch, so that 1,000 fit in a response
 # Limits on each text in a status, tried in order until the status fits.
 TEXT_BYTES_LIMITS = (2_000, 1_000, 500, 300)
 
-_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")  # in the grpc-message header
+# The bytes that gRPC does not percent-encode in the grpc-message header.
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 Details = Callable[[RequestError], list[Message]]
 
@@ -103,8 +105,8 @@ ANSWERS: Mapping[str, Answer] = {
     "NO_LEADER": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "LEADER_NOT_READY": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "SHUTTING_DOWN": Answer(code_pb2.UNAVAILABLE, _nothing),
-    # The code is not UNAVAILABLE, because generic retry policies resend such calls. With a new
-    # request id, the change could then be applied twice.
+    # OUTCOME_UNKNOWN does not use the code UNAVAILABLE, because generic retry policies resend calls
+    # that fail with it. If resent with a new request id, a change could be applied twice.
     "OUTCOME_UNKNOWN": Answer(code_pb2.UNKNOWN, _nothing),
     "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
@@ -248,7 +250,7 @@ def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None
 
 
 def from_status(status: status_pb2.Status) -> RequestError:
-    """The error that another node converted with `to_status`."""
+    """Converts a status from another node back to an error. This is the inverse of `to_status`."""
     info, bad = error_details_pb2.ErrorInfo(), error_details_pb2.BadRequest()
     for detail in status.details:
         if not detail.Unpack(info):
@@ -315,7 +317,8 @@ def _shortened(error: RequestError, text_bytes: int, count: int) -> RequestError
             return text
         return data[: text_bytes - 3].decode(errors="ignore") + "..."
 
-    message = cut(printable(error.message[: text_bytes + 1]))  # it may quote the caller's text
+    # The message may quote the caller's input, so make it printable.
+    message = cut(printable(error.message[: text_bytes + 1]))
     if count < len(error.violations):
         message += " (further invalid fields omitted)"
     violations = tuple(

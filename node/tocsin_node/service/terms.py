@@ -8,12 +8,13 @@ from collections.abc import AsyncIterator
 
 from tocsin_node.service.routing import LeaderStatus
 
-# Polled, because losing the link to the leader raises no Raft event. One timer serves all waiters.
+# How often the term and leader are checked. They are polled because losing the connection to the
+# leader raises no Raft event. One timer serves all waiting calls.
 POLL_S = 0.025
 
 
 class TermWatch:
-    """Watches the term and its leader for as long as something depends on them."""
+    """Polls the Raft term and leader for as long as any task is inside `until_change`."""
 
     def __init__(self, leadership: LeaderStatus) -> None:
         self._leadership = leadership
