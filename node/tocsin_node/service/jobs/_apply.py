@@ -1,8 +1,8 @@
 """ApplyJobs: stores many definitions from one call in a few log entries.
 
-A batch is split into parts. Each is one command, with a request id derived from the caller's. The
-split depends only on the request, so a retry gets the same parts and finds those already applied. A
-rejected job is reported in its own result and does not fail the call.
+A batch is split into parts. Each part is one command, with a request id derived from the caller's.
+The split depends only on the request, so a retry gets the same parts and finds those already
+applied. A rejected job is reported in its own result and does not fail the call.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from tocsin_node.service.base import all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
 
-JOBS_MAX = 1_000  # per call
-PART_JOBS = 250  # per command; applying one is a single step of the event loop
+JOBS_MAX = 1_000  # most jobs in one call
+PART_JOBS = 250  # most jobs in one command, because applying a command blocks the event loop
 PART_BYTES = 128 * 1024
 
 NO_REQUEST = RequestKey("", b"")
@@ -60,11 +60,11 @@ _CREATED = Outcome(created=True, changed=True)
 Batch = commands.ApplyJobs | commands.CreateJobs
 Create = Callable[[RequestKey, Sequence[Wanted]], commands.CreateJobs | None]
 Decide = Callable[[Wanted], Item | None]
-_Part = list[tuple[int, Wanted]]  # each job with its index in the call
+_Part = list[tuple[int, Wanted]]  # the jobs of one command, each with its index in the call
 
 
 class Reader:
-    """Validates definitions, and caches each shape: a definition without its name and payload."""
+    """Validates job definitions. Those that differ only in name and payload are parsed once."""
 
     def __init__(self, config: Config) -> None:
         self._specs = SpecReader(config)
@@ -105,13 +105,15 @@ class Reader:
     def read_columns(
         self, columns: job_pb2.ApplyJobsRequest.Columns, only: Collection[str] | None = None
     ) -> Iterator[Wanted | RequestError]:
-        """Like `read`, for a columnar request. Yields each definition or its error.
+        """Like `read`, for a request that lists names, definitions and payloads separately.
+
+        Yields each job, or its validation error.
 
         Args:
             only: skip the jobs that are not in these namespaces.
 
         Raises:
-            RequestError: the columns are inconsistent.
+            RequestError: the lists do not fit together, or are too large.
         """
         names, payloads, written = columns.names, columns.payloads, list(columns.definitions)
         if len(columns.places) != len(names):
@@ -125,7 +127,8 @@ class Reader:
         if names and not 0 <= min(columns.places) <= max(columns.places) < len(written):
             allowed = f"indexes into the {len(written)} definitions"
             raise refuse_field("columns.places", max(columns.places), allowed)
-        # A definition may be parsed once per job, so limit the size as if it were repeated.
+        # Many jobs can share one definition, which may have to be parsed again for each of them. So
+        # count its size once for every job that uses it.
         read_bytes = sum(len(written[place]) for place in columns.places)
         if read_bytes > MESSAGE_BYTES_MAX:
             allowed = f"{MESSAGE_BYTES_MAX} bytes, counting a definition once per job that uses it"
@@ -184,9 +187,12 @@ class ApplyCall:
     ) -> list[Outcome]:
         """Stores the definitions, and returns their outcomes in order.
 
+        The jobs are split into parts, and each part is stored by one command.
+
         Args:
             wanted: each definition, or its validation error.
-            create: returns one command for a whole part, if its jobs are all new and simple.
+            create: returns one compact command that creates all jobs of a part, or None if they
+                must be handled one by one.
             decide: returns the command that creates or updates one job, or None if it is unchanged.
                 Called up to `rounds` times if the job is changed concurrently.
 
@@ -232,7 +238,11 @@ class ApplyCall:
         return [done[place] for place in range(len(wanted))]
 
     def _may_join(self, wanted: Collection[Wanted], part_count: int) -> bool:
-        """Whether the jobs were cut by namespace, and the order of their parts does not matter."""
+        """Whether the batch's parts may be combined into fewer commands.
+
+        With shards, each namespace gets its own part. Such parts may be combined if the order in
+        which they are applied does not matter.
+        """
         state = self._replica.state
         if not state.sharding.is_sharded or state.schema < 7 or part_count < 2:
             return False
@@ -274,7 +284,10 @@ class ApplyCall:
         return [part for part, _ in left], (key for _, key in left)
 
     def recall(self, wanted: Sequence[Wanted | RequestError], *, rounds: int) -> dict[int, Outcome]:
-        """The outcomes, by index, that this call had before the cluster had shards."""
+        """Returns the stored outcomes of a batch that was first sent before there were shards.
+
+        The keys are the jobs' indexes in `wanted`. Jobs without a stored outcome are left out.
+        """
         done: dict[int, Outcome] = {}
         open_ = {place: one for place, one in enumerate(wanted) if isinstance(one, Wanted)}
         for round_ in range(rounds):
@@ -290,9 +303,10 @@ class ApplyCall:
         return done
 
     def _records(self, wanted: dict[int, Wanted], round_: int) -> list[tuple[_Part, str | None]]:
-        """The parts, as cut without shards, whose request ids are stored.
+        """Splits the jobs as a cluster without shards would, and finds the parts already logged.
 
-        Each comes with its stored outcomes, or None if the id was used for other jobs.
+        Returns each part whose request id is stored, together with its stored outcomes. The
+        outcomes are None if that id was used for different jobs.
         """
         requests, scope = self._replica.state.requests, self._request.scope
         found: list[tuple[_Part, str | None]] = []
@@ -309,7 +323,10 @@ class ApplyCall:
     def _cut(
         self, wanted: dict[int, Wanted], round_: int, *, is_whole: bool
     ) -> tuple[list[_Part], Iterator[RequestKey]]:
-        """Splits jobs into parts with request keys. Unless `is_whole`, a part has one namespace."""
+        """Splits jobs into parts, and returns the parts and their request keys.
+
+        Unless `is_whole` is set, each part holds jobs of only one namespace.
+        """
         if is_whole:
             numbered = [(n, part, self._request.scope) for n, part in enumerate(_parts(wanted))]
         else:
@@ -399,7 +416,10 @@ def _outcome(name: str, mark: str, result: Result | None, refused: RequestError 
 
 
 def _results(applied: Applied) -> list[tuple[str, Result | None]]:
-    """The outcome code of each item, with its result unless the command was a repeat."""
+    """Returns the outcome code and the result of each job in an applied command.
+
+    The result is None if the command reported only the codes, as a repeated command does.
+    """
     value = applied.value
     if isinstance(value, str):
         return [(mark, None) for count, mark in _counted(value) for _ in range(count)]
@@ -408,21 +428,27 @@ def _results(applied: Applied) -> list[tuple[str, Result | None]]:
 
 
 def _counted(text: str) -> Iterator[tuple[int, str]]:
-    """Parses the run-length encoded outcomes that `jobs.outcomes` writes."""
+    """Parses run-length encoded outcomes, such as `3+ 1=`, into (count, code) pairs.
+
+    `outcomes` in core/rules/jobs.py writes this format.
+    """
     for word in text.split():
         digits = "".join(itertools.takewhile(str.isdigit, word))
         yield int(digits), word.removeprefix(digits)
 
 
 def _has_foreign_upstream(one: Wanted) -> bool:
-    """Whether a job depends on another namespace. Such a job begins a new part of the batch."""
+    """Whether a job depends on a job in another namespace. If so, it starts a new command."""
     after, needs = one.shape.after, one.shape.needs
     upstream = [each.job for each in after] + [each.job for each in needs]
     return any(namespace_of(job) != namespace_of(one.name) for job in upstream)
 
 
 def _joined(keyed: list[tuple[_Part, RequestKey]]) -> Iterator[list[tuple[_Part, RequestKey]]]:
-    """Groups the parts that are their namespace's only one, up to the size of one full part."""
+    """Yields groups of parts that together fit into one command.
+
+    A part is left out if its namespace has more than one part.
+    """
     part_counts = Counter(key.scope for _, key in keyed)
     group: list[tuple[_Part, RequestKey]] = []
     count = size_bytes = 0

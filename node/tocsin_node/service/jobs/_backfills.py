@@ -106,7 +106,7 @@ class Backfills(ServiceBase):
         return job_pb2.BackfillJobResponse(backfill=begun)
 
     def _left_out(self, job: Job, from_ms: int, to_ms: int | None, *, again: bool) -> Iterator[str]:
-        """Explains each end of a requested range that has past times, but cannot be backfilled."""
+        """Yields a note for each stretch of requested past times that cannot be backfilled."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         to_ms = now_ms if to_ms is None else min(to_ms, now_ms)
 
@@ -150,8 +150,8 @@ class Backfills(ServiceBase):
                 return Known(index)
             if begin.name not in self._replica.state.jobs:
                 return begin  # the job was deleted meanwhile, so the command will be refused
-            # The ledger may have dropped its oldest times meanwhile, so start after its current
-            # floor.
+            # The ledger may have dropped its oldest times since the request was checked. Start
+            # after the oldest time that it describes now.
             floor_ms = self._replica.state.ledger[begin.name].floor_ms
             return (
                 begin if begin.again else replace(begin, from_ms=max(begin.from_ms, floor_ms + 1))
@@ -194,7 +194,9 @@ class Backfills(ServiceBase):
             if change is None or state.schema >= 7:
                 downstream = sorted(filter(caller.operates, jobs - {name}))
                 return commands.CancelBackfills(key, name, tuple(downstream))
-            if not all(map(caller.operates, jobs)):  # EndBackfill cancels every job's runs.
+            # `EndBackfill` cancels the runs of every job in the backfill, so the caller must be an
+            # operator of all of them.
+            if not all(map(caller.operates, jobs)):
                 raise caller.missing(Role.OPERATOR, purpose="for every job of this backfill")
             return commands.EndBackfill(key, change.id, cancelled=True)
 
@@ -232,7 +234,7 @@ class Backfills(ServiceBase):
 
     def _progress(self, id_: int, caller: Caller) -> job_pb2.Backfill:
         change = self._replica.state.wide.get(id_)
-        if change is None:  # it ended long ago, and its record was evicted
+        if change is None:  # the backfill ended long ago, and its record was evicted
             return job_pb2.Backfill(id=id_)
         state, job = self._replica.state, Order.read(change.subject).job
         unfinished = len({*rules.unfinished(state, job), *reruns.downstream_runs(state, id_)})

@@ -1,7 +1,7 @@
-"""The fast path for creating many jobs, which plans each shape only once.
+"""The fast path for creating many jobs, which computes the first due time once for equal jobs.
 
-A shape is a definition without its payload, shared by all jobs with that definition. Jobs that
-`CreateJobs` cannot express are left to the caller, which creates them one by one.
+A shape is a job definition without its name and payload, so many jobs can share one. Jobs that the
+compact `CreateJobs` command cannot express are left to the caller, which creates them one by one.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ _FOREVER_MS = 2**63
 
 
 class Wanted(NamedTuple):
-    """One validated job of a call.
+    """One validated job of an ApplyJobs call.
 
     Attributes:
-        written: its shape, serialized as the caller sent it.
+        shape: the definition without its name and payload.
+        written: `shape`, serialized as the caller sent it.
     """
 
     name: str
@@ -44,11 +45,11 @@ class Wanted(NamedTuple):
 
 
 class _Timing(NamedTuple):
-    """The cached plan for one tuple of schedules.
+    """The cached first occurrence of new jobs that have the same schedules.
 
     Attributes:
-        planned: the schedules, pinned to the rules of their zones.
-        rules: the tzdata release of each of these zones.
+        planned: the schedules, each with the tzdata release of its time zone filled in.
+        rules: each time zone of the schedules, with its tzdata release.
         next_time_ms: the first occurrence of a job created in [`from_ms`, `until_ms`).
     """
 
@@ -60,11 +61,11 @@ class _Timing(NamedTuple):
 
 
 class Shapes:
-    """Caches the plans of shapes, and builds `CreateJobs` commands from them.
+    """Builds `CreateJobs` commands, and caches the first occurrence of each set of schedules.
 
     Args:
         state: returns the current state, which a snapshot can replace.
-        resolve: pins a definition to the current rules of its zones.
+        resolve: fills in the current tzdata release of each time zone in a definition.
     """
 
     def __init__(self, state: Callable[[], State], resolve: Callable[[JobSpec], JobSpec]) -> None:
@@ -73,7 +74,10 @@ class Shapes:
         self._known: dict[tuple[Schedule, ...], _Timing] = {}
 
     def planned(self, shape: JobSpec) -> JobSpec:
-        """Records in a definition which tzdata its schedules use. It must have no calendars."""
+        """Returns a definition with the tzdata release of each schedule filled in.
+
+        The definition must not use calendars.
+        """
         return replace(shape, schedules=self._resolved(shape).planned)
 
     def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
@@ -121,7 +125,7 @@ class Shapes:
             return kept
         decisions, plan = planner.first(one.name, self.planned(one.shape), now_ms)
         if decisions:
-            return None  # `CreateJobs` cannot decide past occurrences
+            return None  # the job has past occurrences, which `CreateJobs` cannot run or skip
         next_ms = plan.next_time_ms
         until_ms = _FOREVER_MS if next_ms is None else next_ms
         if needs_anchor(one.shape.schedules):

@@ -1,6 +1,6 @@
-"""Converts audits and explanations to protos, and splits an audit into pages.
+"""Builds the responses of AuditJobs and ExplainOccurrence, and splits an audit into pages.
 
-planning/audit.py and planning/explain.py compute them.
+planning/audit.py computes the audits, and planning/explain.py the explanations.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ LOCAL_TIME_ALLOWED = "YYYY-MM-DDTHH:MM or YYYY-MM-DDTHH:MM:SS, without an offset
 
 _FAULT = to_proto(FaultKind, job_pb2.AuditFaultKind)
 
-# One thread, so that concurrent audits cannot crowd out the event loop.
+# Audits compare their times with a second cron implementation on this thread. There is only one, so
+# that concurrent audits cannot take most of the CPU from the event loop.
 _cross_checker = ThreadPoolExecutor(1, thread_name_prefix="audit")
 
 

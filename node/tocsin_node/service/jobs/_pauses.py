@@ -16,20 +16,22 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-COUNTED_MAX = 2_000  # most runs counted among those that a pause holds back
+COUNTED_MAX = 2_000  # most waiting runs examined when counting those that a pause holds back
 CANCELLED_AT_ONCE = 100
-_WAITING_MAX = {Overlap.QUEUE_ONE: 1, Overlap.QUEUE_ALL: QUEUE_ALL_MAX}  # the last covers the rest
+# The most scheduled runs that can wait under each overlap policy. Further occurrences are merged
+# into the last waiting run.
+_WAITING_MAX = {Overlap.QUEUE_ONE: 1, Overlap.QUEUE_ALL: QUEUE_ALL_MAX}
 SKIPPED = "skipped when its job was resumed"
 
 
 def held_count(state: State, job: str, now_ms: int) -> int:
-    """How many held runs a resume would release, up to `COUNTED_MAX`."""
+    """Counts the runs that a job's pause keeps from starting now, up to `COUNTED_MAX`."""
     held = islice(holds.held_runs(state, job), COUNTED_MAX)
     return sum(not _is_for_later(run, now_ms) for run in held)
 
 
 def catchup_counts(state: State, job: Job, now_ms: int) -> tuple[int, int]:
-    """How many occurrences of a paused job a resume would make due now, and in how many runs."""
+    """Returns how many occurrences resuming a job would make due, and how many runs they get."""
     if not job.paused or job.name in state.alerts.unplannable:
         return 0, 0
     graced = halts.with_grace(state, job, now_ms)
@@ -49,14 +51,16 @@ def catchup_counts(state: State, job: Job, now_ms: int) -> tuple[int, int]:
 
 
 async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:
-    """Cancels the held runs of a job in bounded entries. A repeat continues with the rest.
+    """Cancels the waiting runs that a job's pause keeps from starting, in small batches.
 
-    If a parent has a running child, only its other children are cancelled.
+    If this is interrupted, calling it again cancels the remaining runs. A parent run with a running
+    child is kept, and only its other children are cancelled.
     """
     state = replica.state
     if not holds.is_holding(state, job):
         return
-    # The cancellations have no request id, because the resume that follows them uses it.
+    # Leave the request id off the cancellations, because the `ResumeJob` command that follows them
+    # needs that id.
     anonymous = replace(key, id="")
     names = [*state.pending.get(job, ()), *state.active.get(job, ())]
     running = _running_parents(state, job)

@@ -1,4 +1,4 @@
-"""RepairJob: plans, starts and reports on a repair.
+"""RepairJob: plans, starts and reports on a repair, which reruns a period's unsuccessful times.
 
 planning/repair.py makes the plan, and leader/backfills.py carries it out.
 """
@@ -23,7 +23,7 @@ from tocsin_node.service.base import REPLANS_MAX, ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 
-_STEPS_PER_CHECK = 16  # steps of a survey between two readings of the clock
+_STEPS_PER_CHECK = 16  # planning a repair checks whether it must pause after this many steps
 
 
 class Repairs(ServiceBase):
@@ -91,7 +91,7 @@ class Repairs(ServiceBase):
 def _admitted(
     request: job_pb2.RepairJobRequest, faults: Violations
 ) -> tuple[list[str], int, int | None]:
-    """The jobs of a request, its own first, and the ends of its period."""
+    """Validates a request. Returns its job names, with `request.name` first, and its period."""
     names = [admission.job_name(request.name, "name", faults)]
     if len(request.other_jobs) >= JOBS_MAX:
         faults.expected("other_jobs", len(request.other_jobs), f"up to {JOBS_MAX - 1} jobs")

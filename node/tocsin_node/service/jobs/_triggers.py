@@ -35,12 +35,12 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
-TRIGGERS_MAX = 1_000  # per call
+TRIGGERS_MAX = 1_000  # most triggers in one call
 # Most triggers in one proposal or stream message, because applying them blocks the event loop.
 PART_TRIGGERS = 250
 UNANSWERED_MAX = 8  # a stream is not read while this many of its messages are unanswered
 STREAMS_MAX = 1_000
-VARIABLES_MAX = 256  # in the `env` of one trigger
+VARIABLES_MAX = 256  # most environment variables in one trigger
 TRIES_MAX = 3  # a trigger is retried if its job is edited between validation and commit
 
 log = logging.getLogger(__name__)
@@ -64,7 +64,7 @@ class Triggers(ServiceBase):
     """The part of JobService that triggers runs.
 
     Args:
-        queue: where the messages of streams take turns with other calls.
+        queue: the node's queue of calls. Each message of a stream waits in it like a call.
         proposer: proposes the triggers; defaults to the replica.
     """
 
@@ -184,7 +184,7 @@ class Triggers(ServiceBase):
     ) -> None:
         """Reads a stream to its end, and answers up to `UNANSWERED_MAX` messages concurrently."""
         turn = asyncio.Lock()  # serializes writes to the stream
-        await self._fresh(False, context)  # fails unless this node leads
+        await self._fresh(False, context)  # raises unless this node is the leader
         async for request in requests:
             if not 1 <= len(request.triggers) <= PART_TRIGGERS:
                 count = f"{len(request.triggers)} triggers"
@@ -248,7 +248,8 @@ class Triggers(ServiceBase):
         made: list[Run | RequestError | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
         if any(each.params or each.args or each.env or _only(each) for each in triggers):
-            await self._fresh(False, context)  # input is validated against the current job
+            # The input is validated against the job's definition, so the state must be current.
+            await self._fresh(False, context)
         time_slice = TimeSlice(self._replica.clock)
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
@@ -259,8 +260,8 @@ class Triggers(ServiceBase):
                 await time_slice.pause()
         doubtful = [at for at, each in open_.items() if machine.refusal(self._replica.state, each)]
         if doubtful:
-            # The local state would reject these triggers. Make sure that it is current, so that
-            # they can be rejected without writing to the log.
+            # The local state would reject these triggers. Wait until that state is known to be
+            # current, so that they can be rejected without writing to the log.
             await self._fresh(False, context)
             for at in doubtful:
                 rejected = machine.refusal(self._replica.state, open_[at])
@@ -325,8 +326,9 @@ class Triggers(ServiceBase):
         if job is not None and (has_input or job.template.params):
             return self._with_input(command, job, trigger, field)
         if has_input:
-            # The job does not exist, so the input is unchecked. No job version matches -1, so a job
-            # that is created before this entry is applied rejects the trigger as a stale plan.
+            # The job does not exist, so the input cannot be validated. Version -1 matches no job.
+            # So if the job is created before this command is applied, the command is rejected as
+            # STALE_PLAN, and the retry validates the input.
             return replace(command, version=-1)
         return command if trace is None else for_schema(command, self._replica.state.schema)
 
@@ -363,7 +365,7 @@ class Triggers(ServiceBase):
         if isinstance(result, Rejected):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
-            # A repeated request: its run has since been evicted, or deleted with its job.
+            # The request is a repeat, and its run has since been evicted or deleted with its job.
             gone = f"{command.name}/manual-{command.request.id}"
             return RequestError(
                 "RUN_NOT_FOUND", f"run {gone} is no longer kept", detail={"run": gone}
@@ -392,7 +394,7 @@ class Triggers(ServiceBase):
 
 
 def _only(trigger: Trigger) -> Sequence[str]:
-    """The parts or hosts that a trigger chooses. One in a batch cannot choose."""
+    """The parts or hosts to which a trigger limits its run. A trigger in a batch has none."""
     return () if isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger) else trigger.only
 
 

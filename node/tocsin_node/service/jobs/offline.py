@@ -45,7 +45,10 @@ def warnings(
 def preview_schedules(
     schedules: Sequence[job_pb2.Schedule], *, now_ms: int, after_ms: int, count: int
 ) -> job_pb2.PreviewFireTimesResponse:
-    """Like PreviewFireTimes, with the installed time zone database. Raises ValueError."""
+    """Previews schedules like the PreviewFireTimes RPC, but with this host's time zone database.
+
+    Raises ValueError if a schedule is invalid.
+    """
     faults = Violations()
     valid = admission.schedules(schedules, "schedules", faults)
     _raise_if_any(faults)

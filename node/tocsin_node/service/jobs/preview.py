@@ -26,11 +26,11 @@ from tocsin_node.service.jobs._lookup import require_job
 
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
-NEEDED_MAX = 1_000  # most upstream times that are counted
+NEEDED_MAX = 1_000  # most occurrences of a needed job that are counted for one previewed time
 
 
 def _needed(state: State, job: Job, time_ms: int, caller: Caller) -> Iterator[job_pb2.JobTimes]:
-    """Yields, for each job in `needs`, the range of its times that a run at `time_ms` needs."""
+    """Yields, for each job that `job` needs, the range of times that its run at `time_ms` needs."""
     for need in job.template.needs:
         upstream = state.job(need.job)
         if upstream is None or not caller.sees(need.job):
@@ -120,7 +120,10 @@ class JobPreview(ServiceBase):
     async def _fires(
         self, schedules: tuple[Schedule, ...], after_ms: int, count: int, anchor_ms: int
     ) -> list[Fire]:
-        """Merges the next occurrences of all schedules. On a tie, the first schedule's is kept."""
+        """Returns the next `count` times of all schedules together, in order.
+
+        If several schedules have the same time, the entry from the first schedule is kept.
+        """
         by_time: dict[int, Fire] = {}
         pace = self._slices.begin()
         for schedule in schedules:

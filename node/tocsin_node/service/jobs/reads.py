@@ -53,7 +53,7 @@ class JobReads(ServiceBase):
     ) -> None:
         super().__init__(replica)
         self._stalls = stalls
-        self._waits_for = waits_for  # why a run waits, from the leader's memory
+        self._waits_for = waits_for  # explains why a run waits, which only the leader knows
         self._slices = slices
         self._names = SortedNames(replica.state.jobs)
         replica.subscribe(self._on_changes)
@@ -114,7 +114,8 @@ class JobReads(ServiceBase):
         state = self._replica.state
         pending = [state.runs[name] for name in islice(state.pending.get(job, ()), SCAN_NAMES)]
         now_ms = self._replica.clock.now_ms()
-        # A run that was triggered for later must not hide why another one is held up.
+        # Prefer runs that should have started by now. A run that was triggered for a later time
+        # waits by design, and would hide why another run is held up.
         queued = (run for run in pending if not run.origin.is_deferred or run.due_time_ms <= now_ms)
         retrying = (state.runs[name] for name in state.active.get(job, ()) if name in state.waiting)
         oldest = next(chain(queued, retrying, sorted(pending, key=attrgetter("due_time_ms"))), None)
@@ -151,11 +152,14 @@ class JobReads(ServiceBase):
         return response
 
     async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:
-        """Yields the visible job names after `name` in order, including those added meanwhile."""
+        """Yields the job names after `name` that the caller may see, in order.
+
+        This includes jobs that are created during the iteration, if they sort later.
+        """
         pace = self._slices.begin()
         restricted = not caller.has(Role.VIEWER) or caller.closed is not None
         while names := self._names.after(name, most=SCAN_NAMES):
-            for at, name in enumerate(names):  # noqa: PLR1704 -- goes on after the last one
+            for at, name in enumerate(names):  # noqa: PLR1704 -- `name` is the next cursor
                 if at % CHECK_EVERY == 0:
                     await pace.pause_if_expired()
                 if restricted and not caller.sees(name):
@@ -268,7 +272,8 @@ class JobReads(ServiceBase):
             instants, note = instants_of(job, local)
         response = job_pb2.ExplainOccurrenceResponse()
         for instant_ms in instants:
-            job = require_job(self._replica.state, name)  # `_backfilled` pauses
+            # Look the job up again, because it may have changed while `_backfilled` paused.
+            job = require_job(self._replica.state, name)
             story = explain(
                 self._replica.state,
                 name,

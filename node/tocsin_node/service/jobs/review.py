@@ -31,8 +31,8 @@ from tocsin_node.planning.windows import zone_of
 from tocsin_node.schedule import BadSchedule
 
 RELATED_MAX = 32
-_DEPENDANTS_MAX = 100  # that are examined
-_RUNS_MAX = 1_000  # waiting runs that are examined
+_DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
+_RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
 _NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
 _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 
@@ -40,7 +40,10 @@ _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 def read_related(
     jobs: Sequence[job_pb2.Job], faults: Violations, config: Config
 ) -> dict[str, JobSpec]:
-    """The valid definitions by name. An invalid one is reported by its own request."""
+    """Parses the other definitions that the caller is about to store, and returns them by name.
+
+    Invalid ones are left out. Their errors are reported when the caller stores them.
+    """
     if len(jobs) > RELATED_MAX:
         faults.expected("related", f"{len(jobs)} jobs", f"at most {RELATED_MAX}")
         return {}
@@ -55,16 +58,24 @@ def read_related(
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """Reviews definitions among the stored jobs that the caller sees, and the related ones."""
+    """Finds the warnings for a definition, taking other jobs into account.
+
+    The other jobs are the stored ones that the caller may see, and `related`, the definitions that
+    the caller is about to store.
+    """
 
     state: State
     related: Mapping[str, JobSpec]
     sees: Callable[[str], bool]
     now_ms: int
-    knows_stored: bool = True  # false without a cluster, when any job may exist
+    knows_stored: bool = True  # false offline, where the cluster's stored jobs are unknown
 
     def warnings(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
-        """Call it before storing the job: some warnings are given only when a setting is added."""
+        """Returns the warnings for a definition.
+
+        Call this before storing the job, because some warnings are given only for a setting that
+        the stored job lacks.
+        """
         if (own := self.related.get(name)) is not None:
             spec = replace(spec, needs=own.needs, after=own.after)
         stored = self.state.job(name)
@@ -99,7 +110,9 @@ class Review:
                 "(notify_all_namespaces in a job file)"
             )
         missing = [job for job in notify.jobs if self._spec(job) is None]
-        if missing and len(self.related) < RELATED_MAX:  # otherwise the files may have the rest
+        # If `related` is at its limit, the caller may be about to store further jobs, including the
+        # missing ones. Give no warning then.
+        if missing and len(self.related) < RELATED_MAX:
             what = "nothing" if len(missing) == len(notify.jobs) else "less than it lists"
             yield (
                 f"it watches {what}, because there is no job {' or '.join(missing)}; correct the "
@@ -116,7 +129,11 @@ class Review:
         )
 
     def _of_waiting_runs(self, name: str, spec: JobSpec) -> Iterator[str]:
-        """Counts the runs that an edit does not reach. Those for `move-runs` are reported apart."""
+        """Warns about waiting runs that will keep the job's earlier definition.
+
+        Runs that wait on an old queue or handler are left out. They are reported separately, with
+        `tocsin job move-runs` as the fix.
+        """
         state = self.state
         names = chain(state.active.get(name, ()), state.pending.get(name, ()))
         runs = [state.runs[each] for each in islice(names, _RUNS_MAX) if each in state.waiting]
@@ -164,7 +181,11 @@ class Review:
         return any(_needs_every_time(spec, name) for spec in specs)
 
     def _of_new_need(self, need: Need, before: JobSpec | None) -> Iterator[str]:
-        """A stored job does not record whether its policies were chosen, so this warns once."""
+        """Warns if a newly needed job may merge several scheduled times into one run.
+
+        A stored job does not record whether its author chose that policy on purpose. So the warning
+        is given only once, when the need is added.
+        """
         is_known = before is not None and _needs_every_time(before, need.job)
         if need.only_last or is_known or need.job in self.related:
             return

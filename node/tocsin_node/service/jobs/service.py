@@ -1,4 +1,4 @@
-"""JobService: maps each RPC to the part that implements it."""
+"""JobService: maps each RPC to the class that implements it."""
 
 from __future__ import annotations
 
@@ -81,7 +81,11 @@ class JobService:
     def _copied(
         self, write: Callable[[_Request, CallContext], Awaitable[_Response]]
     ) -> Callable[[_Request, CallContext], Awaitable[_Response]]:
-        """Makes a write that changes a subscription to all namespaces wait for the other shards."""
+        """Wraps a write handler, so that it waits for the other shards when necessary.
+
+        Every shard has a copy of the subscriptions to all namespaces. If the write changes one, the
+        wrapper waits briefly for the copies to be updated.
+        """
 
         async def handle(request: _Request, context: CallContext) -> _Response:
             before = relay.originals(self._replica.state)

@@ -1,7 +1,8 @@
 """Creates, updates, applies, deletes, pauses and resumes jobs.
 
-A write is planned on the leader's current state, proposed, and checked by the state machine. If the
-job has changed meanwhile, it is planned again. service/base.py implements this loop.
+Each write builds a command from the leader's current state and proposes it. The state machine
+rejects the command if the job has changed meanwhile, and the command is then built again.
+service/base.py implements this loop.
 """
 
 from __future__ import annotations
@@ -182,7 +183,10 @@ class JobWrites(ServiceBase):
     async def recall_jobs(
         self, request: job_pb2.ApplyJobsRequest, context: CallContext
     ) -> tuple[job_pb2.ApplyJobsResponse, list[int]]:
-        """The results that a batch had before the cluster had shards, and their places in it."""
+        """Returns the stored results of a batch that was first sent before there were shards.
+
+        The second value gives, for each result, the index of its job in the request.
+        """
         wanted = await self._wanted(request, context)
         outcomes = self._applying(request, wanted, context).recall(wanted, rounds=REPLANS_MAX)
         return await self._applied(request, wanted, outcomes), list(outcomes)
@@ -328,7 +332,8 @@ class JobWrites(ServiceBase):
             stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
             if (kept, until_ms, request.silent) == stored and not adds_hold:
                 return Known(job)
-            # Keep the mark: occurrences during the pause are decided when the job resumes.
+            # The job is already paused, so leave its mark where it is. The occurrences since the
+            # pause began are run or skipped when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
             return commands.PauseJob(key, name, *seen, kept, (), plan, hold, until_ms, is_silent)
 
@@ -364,7 +369,7 @@ class JobWrites(ServiceBase):
 
         if request.skip:
             await self._fresh(False, context)
-            # An expired request must be rejected before it cancels anything.
+            # Cancel runs only for a new request. A repeated or expired one must cancel nothing.
             if checks.known_request(self._replica.state, key, {}, name) is None:
                 await _pauses.drop_held(self._replica, name, key, timeout=context.timeout_s())
         job = await self._change(decide, context, name=name)
@@ -401,7 +406,7 @@ class JobWrites(ServiceBase):
         return self._shapes.create(key, wanted, self._replica.clock.now_ms())
 
     def _resolved(self, spec: JobSpec, before: JobSpec | None = None) -> JobSpec:
-        """Pins a definition to the current versions of its calendars and zone rules.
+        """Returns a definition with the current versions of its calendars and zones filled in.
 
         Args:
             before: the definition being replaced. Schedules that are unchanged keep what they
@@ -435,11 +440,11 @@ class JobWrites(ServiceBase):
         )
 
     def _planning_ms(self, *specs: JobSpec) -> int:
-        """Returns the cluster time at which to plan these jobs.
+        """Returns the current cluster time, after checking that this node can schedule these jobs.
 
         Raises:
-            RequestError: cluster time is unknown, or the jobs need zones and this node's tzdata is
-                older than the cluster's.
+            RequestError: cluster time is unknown, or the jobs use time zones and this node's tzdata
+                is older than the cluster's.
         """
         if not self._replica.clock.is_known:
             raise RequestError(
@@ -460,7 +465,8 @@ class JobWrites(ServiceBase):
     ) -> None:
         """Checks a definition against the state and the clock, for single and batch writes.
 
-        `_create_together` skips this: it accepts no job with dependencies, calendars or past times.
+        `_create_together` does not need these checks, because it accepts no job with dependencies,
+        calendars or past times.
 
         Args:
             before: the definition being replaced; None for a new job.
@@ -480,7 +486,7 @@ class JobWrites(ServiceBase):
             _refuse_past_deadlines(name, spec, self._replica.clock.now_ms())
 
     def _require_support(self, spec: JobSpec) -> None:
-        """During an upgrade, rejects what older members cannot store or plan."""
+        """During an upgrade, rejects a definition that older members cannot store or schedule."""
         self._require_schema(required_schema(spec))
         self._require_syntax(each.cron for each in spec.schedules if each.cron)
 
@@ -495,7 +501,10 @@ class JobWrites(ServiceBase):
 
 
 def _live(changed: object, name: str) -> Job:
-    """The job that a write returned. A repeated request may find that it is deleted."""
+    """Returns the job from a write's result, or raises JOB_NOT_FOUND if it is deleted.
+
+    That happens when the request is a repeat, and the job was deleted after the first try.
+    """
     if changed is None or cast("Job", changed).deleted:
         raise job_not_found(name)
     return cast("Job", changed)
@@ -526,7 +535,10 @@ def _check_etag(job: Job, etag: int) -> None:
 
 
 def _refuse_new_past_times(before: JobSpec, after: JobSpec, now_ms: int) -> None:
-    """Rejects a new `at` time in the past, which would never run: edits plan from now on."""
+    """Rejects an edit that adds an `at` time in the past.
+
+    That time would never run, because an edited schedule applies only from the time of the edit.
+    """
     known = {each.at_time_ms for each in before.schedules}
     for number, each in enumerate(after.schedules):
         past = each.kind is ScheduleKind.AT and each.at_time_ms <= now_ms
