@@ -44,7 +44,7 @@ def read_bindings(
 
 
 def _binding(proto: access_pb2.Binding, field: str, faults: Violations) -> Binding:
-    # A binding's name and roles follow the rules for a principal's.
+    # A binding's name and roles have the same rules as a principal's, so validate them as one.
     as_principal = access_pb2.Principal(name=proto.name, roles=proto.roles)
     if ":" in proto.name:
         faults.expected(f"{field}.name", proto.name, "a name without a colon")

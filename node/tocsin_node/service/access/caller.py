@@ -38,10 +38,11 @@ _INCLUDES: Mapping[Role, tuple[Role, ...]] = {
 
 @dataclass(frozen=True)
 class Caller:
-    """The identity behind a call, as of log index `index`.
+    """The principal that made a call, with its roles as of the log index `index`.
 
     Attributes:
-        closed: a namespace in which the caller's roles do not count, although they cover it.
+        closed: a namespace that only admins may use. The caller's roles do not apply there, even if
+            they name it or cover all namespaces.
     """
 
     name: str
@@ -52,26 +53,28 @@ class Caller:
     closed: str | None = None
 
     def under(self, access: Access) -> Caller:
-        """The caller without its roles in `ADMIN_NAMESPACE`, if that is only for admins."""
+        """Returns the caller, barred from `ADMIN_NAMESPACE` if that is reserved for admins."""
         if access.is_admin_closed and self.sees(ADMIN_NAMESPACE) and not self.has(Role.ADMIN):
             return replace(self, closed=ADMIN_NAMESPACE)
         return self
 
     @functools.cached_property
     def scopes(self) -> Mapping[Role, frozenset[str]]:
-        """The scopes in which the caller holds each role, directly or through a stronger one."""
+        """Maps each role to the namespaces or queues where the caller has it or a stronger one."""
         return _scopes(self.roles)
 
     @functools.cached_property
     def party(self) -> str:
         """The name under which the caller is queued and counted against limits.
 
-        All principals named `NAMESPACE:name` share one, so a team gains nothing by adding more.
+        All principals named `NAMESPACE:name` share the name `NAMESPACE:*`, so a team cannot get a
+        larger share by creating more principals.
         """
         return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:
-        if scope == self.closed and role is not Role.WORKER:  # a worker's scope is a queue
+        # The worker role is exempt from `closed`, because its scope is a queue, not a namespace.
+        if scope == self.closed and role is not Role.WORKER:
             return False
         scopes = self.scopes[role]
         return ALL in scopes or scope in scopes
@@ -123,16 +126,17 @@ class Caller:
         is_dev: bool,
         reserved: Container[str] = (),
     ) -> None:
-        """Checks that the caller may store this definition.
+        """Raises PERMISSION_DENIED unless the caller may store this definition.
 
         Args:
             is_dev: whether this is `tocsin dev`. An admin may then use a queue that is not granted
                 to the namespace, because `tocsin dev` adds the grant when a run waits.
-            reserved: the queues that cannot be granted, so that a denial does not suggest it.
+            reserved: the queues that cannot be granted. For these, the error does not suggest
+                asking for a grant.
         """
         if is_for_all(spec):
             self.require(Role.ADMIN, purpose="to subscribe to all namespaces")
-            return  # It has no upstream jobs, and its queue needs no grant.
+            return  # Such a subscription has no upstream jobs, and its queue needs no grant.
         self.require(Role.EDITOR, namespace_of(name))
         denials = [self.missing(*each) for each in _roles_for(spec) if not self.has(*each[:2])]
         if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):

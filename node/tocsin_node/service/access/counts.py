@@ -12,7 +12,10 @@ from tocsin_node.service.access.caller import Caller, Role
 async def restrict_status(
     status: cluster_pb2.GetStatusResponse, state: State, caller: Caller, time_slice: TimeSlice
 ) -> None:
-    """Hides cluster-wide data, except leadership and membership, which every client needs."""
+    """Removes from `status` what a caller limited to some namespaces may not see.
+
+    Leadership and membership are kept, because every client needs them.
+    """
     if caller.sees_totals:
         return
     for field in ("alarms", "restored", "process_id"):
@@ -24,7 +27,8 @@ async def restrict_status(
     status.dead_letter_count = sum(each.failed for each in counters)
     alerts = state.alerts
     status.alert_count = sum(alerts.raised_by_namespace[name] for name in namespaces)
-    async for jobs in time_slice.parts(list(alerts.unplannable)):  # normally none
+    # Also count the jobs whose schedule cannot be evaluated. Normally there are none.
+    async for jobs in time_slice.parts(list(alerts.unplannable)):
         status.alert_count += sum(
             namespace_of(job) in namespaces and job not in alerts.raised for job in jobs
         )

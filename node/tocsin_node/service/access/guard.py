@@ -1,8 +1,8 @@
 """Authenticates and authorizes every call, and closes streams whose access has changed.
 
-A token that is valid in this node's own state passes without waiting. Anything else is decided by
-a confirmed leader, because a follower may not have applied a new token or role yet. The access
-rules are stored in shard 0 (home), so the leader of another shard first updates its copy from
+A token that is valid in this node's own state passes without waiting. For any other token the node
+asks the leader, because a follower may not have applied a new token or role yet. The access rules
+are stored in shard 0 (the home shard), so the leader of another shard first updates its copy from
 there.
 """
 
@@ -32,13 +32,15 @@ from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method, Route
 from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
-OUT_OF_TOUCH_MS = 60_000  # after this long without a leader, replicated tokens are not trusted
-# If this node would reject a call, it asks the leader first. It does so for at most this many
-# failed calls per client address in each `TICK_S`.
+# After this long without contact with a leader, a node stops trusting its own copy of the tokens,
+# because they may have been revoked meanwhile. Root tokens still work.
+OUT_OF_TOUCH_MS = 60_000
+# Before this node rejects a call, it asks the leader. Once this many calls from one client address
+# have failed within one `TICK_S`, it stops asking about calls from that address.
 FAILURES_PER_TICK_MAX = 20
 DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # most open streams per principal and method
-WORKER_STREAMS_MAX = 2_500  # higher, because many workers share one principal
+WORKER_STREAMS_MAX = 2_500  # the same limit for workers; higher, as many share one principal
 TARGET_LENGTH_MAX = 256
 PUBLIC_BYTES_MAX = 64 * 1024
 PUBLIC_PER_TICK_MAX = 200
@@ -55,7 +57,10 @@ class RuleSource(Protocol):
     """How the leader of a shard other than home brings its copy of the access rules up to date."""
 
     async def checked(self, timeout_s: float) -> None:
-        """Waits until the leader has checked for newer rules in this term. Raises RequestError."""
+        """Waits until this shard has checked the home shard for newer rules in the current term.
+
+        Raises RequestError on failure.
+        """
 
     async def refresh(self, timeout_s: float) -> bool:
         """Copies the home shard's committed rules. Returns False if that shard does not answer."""
@@ -100,12 +105,12 @@ class Guard:
             self._timer.cancel()
 
     def set_admins(self, hashes: Iterable[bytes]) -> None:
-        """Replaces the root tokens. The sessions and streams of a removed one end."""
+        """Replaces the root tokens. This ends the sessions and streams of any removed token."""
         self._verifier = Verifier(hashes)
         self._check_streams()
 
     async def authenticate(self, method: Method, context: CallContext) -> None:
-        """Sets `context.caller`. Runs before the request is decoded."""
+        """Checks the call's token and sets `context.caller`. Runs before the request is decoded."""
         if not self._configured:
             if self._replica.state.access.enabled:
                 raise RequestError(
@@ -134,7 +139,7 @@ class Guard:
         context.caller, context.action = caller, method.name.partition("/")[2]
 
     def limit_public(self, size_bytes: int, context: CallContext) -> None:
-        """Bounds the calls that need no token. Runs before the request is decoded."""
+        """Limits the size and rate of calls that need no token, before a request is decoded."""
         if not self._configured:
             raise RequestError("AUTH_DISABLED", "signing in needs auth in the cluster file")
         if size_bytes > PUBLIC_BYTES_MAX:
@@ -146,7 +151,10 @@ class Guard:
         calls[address] += 1
 
     def authorize(self, method: Method, request: Message | None, context: CallContext) -> None:
-        """Checks the method's permission. A bidirectional stream has no request."""
+        """Raises PERMISSION_DENIED unless the caller has the roles that the method requires.
+
+        `request` is None for a bidirectional stream.
+        """
         caller, permission = context.caller, method.permission
         if caller is ANONYMOUS:
             return
@@ -160,7 +168,10 @@ class Guard:
             log.info("%s requested a backup with token %s", caller.name, caller.token_id)
 
     def protect(self, method: Method, handler: UnaryHandler) -> UnaryHandler:
-        """Wraps a unary handler, so that the node that runs it also checks the permission."""
+        """Wraps a unary handler with the permission check, and hides what the caller may not see.
+
+        The check thus runs on the node that runs the handler, even for a forwarded call.
+        """
         if not self._configured:
             return handler
         target_of = method.permission.target
@@ -179,7 +190,7 @@ class Guard:
 
     @contextlib.asynccontextmanager
     async def stream(self, method: Method, context: CallContext) -> AsyncIterator[None]:
-        """Counts a stream, and interrupts it when the caller's token or roles change."""
+        """Counts a stream against its caller's limit, and ends it if the token or roles change."""
         key = context.caller.party, method.name
         most = WORKER_STREAMS_MAX if Role.WORKER in method.permission.roles else STREAMS_MAX
         if self._configured and self._stream_counts[key] >= most:
@@ -224,8 +235,9 @@ class Guard:
     def _defer_worker(self, sha256: str) -> None:
         """Raises a retryable error for a worker whose token is, or may be, suspended by a restore.
 
-        UNAUTHENTICATED would make the worker exit, whereas every release retries these errors.
-        Stale local state is harmless, because workers also try other nodes.
+        UNAUTHENTICATED would make the worker exit, whereas workers of every release retry the
+        errors raised here. It does no harm if this node's state is stale, because the worker also
+        tries other nodes.
         """
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         if self._awaits_incarnation():
@@ -235,7 +247,10 @@ class Guard:
             raise RequestError("TOKEN_SUSPENDED", invalid_token(state, sha256, now_ms).message)
 
     def _awaits_incarnation(self) -> bool:
-        """Whether the cluster was restored, but the entry that suspends old tokens is unapplied."""
+        """Whether the cluster was restored, and this node has yet to apply the restore's entry.
+
+        That entry suspends the tokens from the backup.
+        """
         return self._replica.engine.cluster_incarnation not in ("", self._replica.state.incarnation)
 
     def _trusts(self, caller: Caller) -> bool:
@@ -324,8 +339,8 @@ class Guard:
             self._check_streams()
 
     def _check_streams(self) -> None:
-        # Whether each stream's access is unchanged. It is cached because many workers share one
-        # token.
+        # Caches, per token and roles, whether the access is unchanged. Many workers share one
+        # token, so this saves most of the checks.
         verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}
         for interrupt, context in list(self._streams.items()):
             key = context.authorization, context.caller.roles, context.caller.index

@@ -1,4 +1,8 @@
-"""Verifies ID tokens. This is the only module that needs the `sso` extra. Call it in a thread."""
+"""Verifies the OpenID Connect ID tokens that users present for single sign-on.
+
+This is the only module that needs the `sso` extra. Call its functions in a thread, so that they do
+not block the event loop.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from tocsin_node.config import IssuerConfig
 LEEWAY_S = 60
 KEYS_MAX = 100
 RSA_BITS_MIN = 2048
-HEADER_BYTES_MAX = 8192  # some providers put a certificate chain there
+HEADER_BYTES_MAX = 8192  # large, as some providers put a certificate chain in a token's header
 
 _MALFORMED = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
 
@@ -28,7 +32,7 @@ def import_keys(document: Mapping[str, Any]) -> list[jwk.Key]:
     listed = document.get("keys")
     for each in listed[:KEYS_MAX] if isinstance(listed, list) else ():
         with contextlib.suppress(*_MALFORMED):
-            # 6 bits per base64 character
+            # An RSA key's modulus `n` is in base64, which holds 6 bits per character.
             is_strong = each["kty"] == "EC" or len(each["n"]) * 6 >= RSA_BITS_MIN
             if each["kty"] in ("RSA", "EC") and is_strong and each.get("use", "sig") == "sig":
                 keys.append(jwk.import_key(each))
@@ -36,9 +40,10 @@ def import_keys(document: Mapping[str, Any]) -> list[jwk.Key]:
 
 
 class IdToken:
-    """A token whose issuer, audience and algorithm are allowed. It is not verified yet.
+    """A parsed ID token whose issuer, audience and algorithm are allowed.
 
-    Methods raise RequestError, which never quotes the token.
+    The constructor does not check the signature or the times; `is_signed_by` and `check` do.
+    Failures raise RequestError, whose message never quotes the token.
     """
 
     def __init__(self, text: str, issuers: Sequence[IssuerConfig]) -> None:

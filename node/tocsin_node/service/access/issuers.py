@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tocsin_node.service.access.id_tokens import IdToken
 
 REFETCH_S = 5.0  # the least time between two fetches from one issuer
-FRESH_S = 300.0  # keys are fetched again after this long, so that a withdrawn one stops working
+FRESH_S = 300.0  # keys are fetched again after this long, so that a withdrawn key stops working
 USABLE_S = 86_400.0  # how long cached keys are used while their issuer is down
 WAIT_S = 5.0
 DISPLAY_NAME_MAX = 128
@@ -88,14 +88,15 @@ class Keys:
 
 
 class Issuers:
-    """The issuers of a node's cluster file."""
+    """Verifies ID tokens from the issuers (identity providers) in this node's cluster file."""
 
     def __init__(self, config: Config, elapsed_s: Callable[[], float]) -> None:
         self.configured = config.issuers
         self._keys = {
             each.name: Keys(each, config.path.parent, elapsed_s) for each in config.issuers
         }
-        self._thread = ThreadPoolExecutor(1, "id-tokens")  # does no I/O, so it never hangs
+        # One thread is enough, because verifying a token does no I/O and so cannot hang.
+        self._thread = ThreadPoolExecutor(1, "id-tokens")
 
     def close(self) -> None:
         self._thread.shutdown(wait=False)
@@ -112,7 +113,8 @@ class Issuers:
         run = asyncio.get_running_loop().run_in_executor
         token = await run(self._thread, self._read, text)
         keys = self._keys[token.issuer.name]
-        for refetch in (False, True):  # The issuer may have a new key.
+        # If no cached key signed the token, fetch the keys again, as the issuer may have a new one.
+        for refetch in (False, True):
             known = await keys.get(refetch=refetch)
             if found := await run(self._thread, _identify, token, known, nonce_secret, now_s):
                 return found
@@ -138,7 +140,8 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
     names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
     display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
     if "false" in claims.get("email_verified", ()):
-        claims.pop("email", None)  # An unverified address proves nothing.
+        # Anyone can claim an unverified address, so it must not give roles.
+        claims.pop("email", None)
     for claim, value in (issuer.require or {}).items():
         if value not in claims.get(claim, ()):
             message = f"the ID token was refused: its claim {claim} lacks the required value"

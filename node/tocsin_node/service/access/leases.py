@@ -1,6 +1,6 @@
 """Checks that a caller may use a lease or fence.
 
-Others can read a lease's fencing token, so knowing the token does not prove that a caller holds it.
+A lease's fencing token is not secret, so knowing it does not prove that a caller holds the lease.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ _Report = TypeVar("_Report", bound=Complete | Release | SaveCheckpoint | Success
 
 
 def instance_id(caller: Caller, chosen: str) -> str:
-    """Prefixes a worker's instance id with its principal, so it cannot take another's session."""
+    """Prefixes a worker's instance id with the name of its principal.
+
+    A worker therefore cannot take over the session of another principal's worker.
+    """
     return chosen if caller is ANONYMOUS else f"{caller.name}/{chosen}"
 
 
@@ -42,7 +45,10 @@ def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
 
 
 def screened(state: State, caller: Caller, reports: Sequence[_Report]) -> Sequence[_Report]:
-    """Clears the run name in reports that the caller may not make, so they get RUN_NOT_FOUND."""
+    """Returns the reports, with the run name cleared in those that the caller may not make.
+
+    The state machine then rejects those reports with RUN_NOT_FOUND.
+    """
     if caller is ANONYMOUS:
         return reports
     kept: list[_Report] = []

@@ -19,7 +19,11 @@ _OWNER_FIELDS = {"principals", "tokens", "merge", "validate_only", "request_id"}
 
 
 def applying_team(caller: Caller, request: access_pb2.ApplyAccessRequest) -> str:
-    """The namespace for which an owner acts; "" for an admin or a request without records."""
+    """Checks that the caller may make this request, and returns the namespace it acts for.
+
+    That is the namespace whose principals an owner is changing. The result is "" for an admin, and
+    for a request without principals.
+    """
     if caller.has(Role.ADMIN):
         return ""
     for field, _ in request.ListFields():

@@ -17,12 +17,13 @@ class Permission:
     """What a caller needs for one RPC.
 
     Attributes:
-        roles: the caller must hold one of these somewhere. Empty: any valid token will do.
+        roles: the caller must hold one of these roles, in any namespace or queue. If empty, any
+            valid token is enough.
         namespaces: returns the namespaces that a request names; `roles[0]` is required in each. For
             lists, batches and streams, the handler must also check every item.
-        target: returns what a request acts on. If set, the guard adds the call to the access log
-            before it runs. It is for handlers that propose no command that would be logged.
-        public: the call needs no token. The guard bounds the size and rate of such calls instead.
+        target: returns what a request acts on. If set, `Guard` adds the call to the access log
+            before it runs. Set it for calls whose own commands do not appear in that log.
+        public: the call needs no token. `Guard` limits the size and rate of such calls instead.
     """
 
     roles: tuple[Role, ...]
@@ -31,14 +32,15 @@ class Permission:
     public: bool = False
 
     def admits(self, caller: Caller) -> bool:
-        """Checks the part of the permission that does not depend on the request."""
+        """Whether the caller holds one of `roles` anywhere, whatever the request names."""
         return not self.roles or any(caller.scopes[role] for role in self.roles)
 
 
 PUBLIC = Permission((), public=True)
 ANY_TOKEN = Permission(())
 ADMIN = Permission((Role.ADMIN,))
-ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))  # the handler limits an owner's scope
+# The handler must restrict an owner to the namespaces that it owns.
+ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))
 MONITOR = Permission((Role.MONITOR,))
 BACKUP = Permission((Role.BACKUP,))
 
@@ -89,7 +91,10 @@ def of_runs(request: Any) -> list[str]:
 
 
 def of_parent(request: Any) -> list[str]:
-    """Returns the namespace of `request.parent`. If unset, the handler must use `Caller.narrow`."""
+    """Returns the namespace of `request.parent`, or nothing if the request has no parent.
+
+    Without a parent, the handler must restrict the results itself, with `Caller.narrow`.
+    """
     return [namespace_of(request.parent)] if request.parent else []
 
 

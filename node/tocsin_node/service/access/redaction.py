@@ -1,4 +1,4 @@
-"""Removes payloads and output from responses, wherever the caller is only a viewer."""
+"""Removes payloads and output from responses, in namespaces where the caller is only a viewer."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from tocsin_node.service.context import CallContext
 
 
 def redact(response: Message, caller: Caller) -> None:
-    """Redacts the jobs and runs in a response in place, at any depth, so new RPCs are covered."""
+    """Hides payloads and output in a response, in place.
+
+    Jobs and runs are found at any depth, so a new RPC that returns them needs no code here.
+    """
     if not caller.has(Role.OPERATOR) and caller.scopes[Role.VIEWER] != caller.scopes[Role.OPERATOR]:
         _walk(response, caller)
 

@@ -37,7 +37,8 @@ _sequence = attrgetter("sequence")
 class AccessService(SignInCalls):
     """Implements AccessService. Grants and quotas work without `auth:`, but tokens need it."""
 
-    # Checks new fence prefixes against the fences of all shards; see shards/control/fences.py.
+    # Set by the server. Before a namespace is granted a fence prefix, this checks that the existing
+    # fences with that prefix are in the namespace's shard; see shards/control/fences.py.
     prepare_grant: Callable[[Iterable[NamespacePolicy], float, bool], Awaitable[None]] | None = None
 
     async def WhoAmI(  # noqa: N802
@@ -85,7 +86,9 @@ class AccessService(SignInCalls):
             bindings=bindings,
             prune_bindings=prunes,
         )
-        if not team:  # an owner cannot grant a prefix
+        # `team` is set for a namespace's owner. An owner cannot grant fence prefixes, so only an
+        # admin's request needs this check.
+        if not team:
             await self._check_fences(command, context, validate_only=request.validate_only)
         if not request.validate_only:
             applied = await self._write(command, context, revokes=self._may_revoke(command))
@@ -223,7 +226,10 @@ class AccessService(SignInCalls):
     def events_page(
         self, access: AccessLog, request: access_pb2.ListAccessEventsRequest
     ) -> access_pb2.ListAccessEventsResponse:
-        """Answers a valid request from this shard's log, or from that of a removed shard."""
+        """Returns one page of the access log `access`, for a request that is already validated.
+
+        The log is this shard's own, or one kept from a shard that was removed.
+        """
         size = admission.page_size(request.page_size, Violations())
         logs = [access.admin_events]
         if not request.administrative_only:
@@ -235,8 +241,9 @@ class AccessService(SignInCalls):
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
         for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
-            # Sequence numbers always jump when only administrative events are listed. So in that
-            # case, report a gap only if such events were evicted.
+            # A jump in sequence numbers normally means that events were evicted. But a list of only
+            # administrative events jumps over all other events. So for that list, report a gap only
+            # if administrative events were evicted.
             if request.administrative_only:
                 proto.follows_gap = not request.newest_first and after < evicted
             else:
@@ -272,7 +279,7 @@ class AccessService(SignInCalls):
 
 
 def merge_plans(plans: list[access_pb2.PlanAccessResponse]) -> access_pb2.PlanAccessResponse:
-    """Combines the plans of all shards. Each lists only the namespaces that it holds."""
+    """Combines the PlanAccess responses of all shards. Each lists only its own namespaces."""
     policies = [policy for plan in plans for policy in plan.namespaces]
     return access_pb2.PlanAccessResponse(namespaces=sorted(policies, key=attrgetter("name")))
 

@@ -152,7 +152,10 @@ class SignInCalls(ServiceBase):
                 faults.expected(f"bindings[{at}].issuer", each.issuer, allowed)
 
     async def _own_session(self, context: CallContext) -> SignInSession | None:
-        """Returns the caller's sign-in session, waiting briefly if it is not applied here yet."""
+        """Returns the caller's sign-in session, or None if the caller did not sign in.
+
+        If this node has yet to apply the sign-in's log entry, this waits briefly for it.
+        """
         caller = context.caller
         if not caller.name.startswith(SIGNED_IN_PREFIX):
             return None

@@ -56,7 +56,8 @@ def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:
     token = state.access.tokens.get(sha256[:TOKEN_ID_LENGTH])
     if token is None or token.sha256 != sha256:
         message = "the token is not known to this cluster"
-        if state.access.sign_ins.bindings:  # A session is forgotten once it has ended.
+        # Ended sign-in sessions are deleted, so an unknown token may belong to one.
+        if state.access.sign_ins.bindings:
             message += "; if it is from a sign-in, the session has ended: run tocsin login"
         return RequestError("UNAUTHENTICATED", message)
     why = {
