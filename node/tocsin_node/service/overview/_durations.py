@@ -26,7 +26,7 @@ class _Sample(NamedTuple):
 def fill(
     response: pb.GetDurationsResponse, state: State, job: Job, *, since_ms: int
 ) -> Iterator[None]:
-    """Fills in the summary. It yields after each run, so that the caller can pause."""
+    """Fills in a job's run durations, yielding after each run so that the caller can pause."""
     samples = []
     for count, run in enumerate(_newest_finished(state, job)):
         if (end_ms := run.end_time_ms) is None or end_ms < since_ms:
@@ -51,7 +51,10 @@ def fill(
 
 
 def _newest_finished(state: State, job: Job) -> Iterator[Run]:
-    """The finished runs, newest first, without those that are evicted or retried meanwhile."""
+    """Returns an iterator over a job's finished runs, newest first.
+
+    It skips runs that are evicted or retried during the iteration.
+    """
     if (own := state.run_indexes.get(job.name)) is None:
         return iter(())
     index = state.index

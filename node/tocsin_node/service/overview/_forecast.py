@@ -1,4 +1,4 @@
-"""The occurrences due in each minute of the next day, by queue."""
+"""Counts the occurrences due in each minute of the next 24 hours, by queue."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class Forecast(OccurrenceCounter):
         self._counts = [0] * MINUTES
         self._queues: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._queue_totals = Counter[str]()
-        # For each minute, the largest count that `_count` added at once, and one of the jobs behind
-        # it.
+        # For each minute, the size of the largest group of similar jobs due in it, and one job of
+        # that group. The response names that job as an example of what causes a peak.
         self._largest = [(0, "")] * MINUTES
 
     def _label(self, job: Job) -> str:

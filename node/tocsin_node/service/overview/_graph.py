@@ -17,7 +17,7 @@ from tocsin_node.planning.states import ORDER, JobStates, TimeState, word
 from tocsin_node.service._convert import put_time
 
 JOBS_DEFAULT, JOBS_MAX = 100, 500
-TIMES_MAX = 2_000  # the limit on nominal times, and on runs, that are examined for one job
+TIMES_MAX = 2_000  # most scheduled times, and most runs, examined for one job
 ALL_TIMES_MAX = 50_000
 TIMES_PER_STEP = 32
 
@@ -84,7 +84,8 @@ def _summarise(
         node.state = "no_run"
         return
     state = causes.state
-    # No job needs an excluded time, so the counts leave it out, as those of a wait reason do.
+    # Leave times that a calendar excludes out of the counts, because no job waits for them. The
+    # counts in a waiting run's explanation leave them out too.
     results = [each for each in results if each.state != "excluded"] or results
     worst = min(results, key=lambda each: ORDER.index(each.state))
     counts = Counter(each.state for each in results)
@@ -104,7 +105,8 @@ def _summarise(
     if worst.state != "succeeded" or len(results) == 1:
         node.run = run.name
     job = state.job(run.job)
-    # An explanation names upstream jobs and their results, so the caller must see all of them.
+    # The reason names upstream jobs and their results, so show it only to a caller that may see all
+    # of those jobs.
     if job and all(sees(need.job) for need in (*job.template.needs, *run.template.needs)):
         if word(run) == "waiting":
             node.reason = _reason(causes, run, sees)

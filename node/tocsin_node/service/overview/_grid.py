@@ -1,4 +1,4 @@
-"""The state of each part or host of a job, in each of its newest runs."""
+"""Builds the grid that shows the state of each part or host (rows) in a job's newest runs."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 
 COLUMNS_MAX, ROWS_MAX = 24, 50
-# The priority of a row when the grid has more than `ROWS_MAX`. Lower values are shown in
-# preference.
+# If there are more than `ROWS_MAX` rows, failed ones are kept first, then unfinished ones, and then
+# successful ones.
 _FAILED, _UNFINISHED, _SUCCEEDED = range(3)
 
 
@@ -50,7 +50,7 @@ def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[
 
 
 def _natural(name: str) -> tuple[str, int]:
-    """Sorts `web-2` before `web-10`."""
+    """Returns a sort key that puts `web-2` before `web-10`."""
     stem = name.rstrip("0123456789")
     return stem, int(name[len(stem) :] or 0)
 

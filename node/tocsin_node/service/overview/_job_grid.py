@@ -1,4 +1,7 @@
-"""The grid of jobs by period: checks a request's columns, and sums up each job's times in them."""
+"""Builds the grid that has a row for each job and a column for each day or hour.
+
+Each cell summarises the results of the job's scheduled times in that day or hour.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,9 @@ from tocsin_node.service._convert import put_time
 JOBS_MAX = 100
 COLUMNS_MAX = 168
 COLUMNS_DEFAULT = {"day": 30, "hour": 24}
-COUNTED_MAX = 1_500  # times of one cell
+COUNTED_MAX = 1_500  # most scheduled times counted in one cell
 ALL_COUNTED_MAX = 600_000
-DIAGNOSED_MAX = 1_000  # waiting runs whose root cause is looked for
+DIAGNOSED_MAX = 1_000  # most waiting runs for which the grid looks up what blocks them
 STRETCHES_PER_STEP = 16
 _EARLIEST_MS, _LATEST_MS = 365 * DAY_MS, 2_932_000 * DAY_MS  # the years 1971 and 9997
 
@@ -32,7 +35,7 @@ _RANK = {state: rank for rank, state in enumerate(_ORDER)}
 
 
 def columns(request: pb.GetJobGridRequest, now_ms: int, faults: Violations) -> list[int]:
-    """The start of each column, followed by the end of the last."""
+    """Validates a request's range. Returns the start of each column, then the end of the last."""
     period = request.period or "day"
     if period not in periods.PERIODS:
         faults.expected("period", period, " or ".join(periods.PERIODS))
@@ -70,7 +73,7 @@ def fill(
     now_ms: int,
     sees: Sees,
 ) -> Iterator[None]:
-    """Adds the columns, and a row for each member."""
+    """Adds the columns and a row for each job in `members`, yielding so the caller can pause."""
     for start_ms in bounds[:-1]:
         put_time(proto.column_time.add(), start_ms)
     put_time(proto.end_time, bounds[-1])
@@ -105,7 +108,10 @@ def _mark_blocked(
 
 
 def _by_pipeline(members: dict[str, Member]) -> list[Member]:
-    """Puts linked jobs together, and otherwise keeps their order."""
+    """Sorts the jobs so that those connected by dependencies are adjacent.
+
+    Connected jobs keep their order relative to each other.
+    """
     groups = {name: {name} for name in members}
     for name, member in members.items():
         for other in upstream_jobs(member.job.template):
@@ -121,7 +127,10 @@ def _summarise(
     stretches: Iterable[Stretch],
     waiting: list[tuple[pb.GridCell, TimeState]],
 ) -> Iterator[None]:
-    """Fills in a cell. If waiting is its state, it adds those times to `waiting`."""
+    """Fills in a cell, whose state is the worst state among its scheduled times.
+
+    If that state is "waiting", the times that wait are appended to `waiting`.
+    """
     worst: list[TimeState] = []
     covering: dict[str, int] = {}
     for number, (first, size, is_exact) in enumerate(stretches, start=1):

@@ -19,9 +19,9 @@ def start_ms(run: Run) -> int | None:
 
 def lateness_ms(run: Run, now_ms: int) -> int | None:
     if run.origin.cause is Cause.BACKFILL or run.stage.hand_retry_count:
-        return None  # A backfill or manual retry is requested after its due time.
+        return None  # A backfill or manual retry is requested after the due time, so is not late.
     if run.template.needs:
-        return None  # A run with needs waits for other jobs by design.
+        return None  # A run with `needs` waits for other jobs by design, so it is not late.
     is_waiting = run.stage.state is RunState.PENDING and not run.stage.attempt_count
     until_ms = now_ms if is_waiting else start_ms(run)
     return None if until_ms is None else max(0, until_ms - run.origin.due_time_ms)

@@ -1,4 +1,4 @@
-"""Shares the result of a scan between callers, so that more dashboards do not mean more scans."""
+"""Caches summaries that scan many jobs, so that more open dashboards do not mean more scans."""
 
 from __future__ import annotations
 
@@ -12,9 +12,12 @@ from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 
 QUICK_MS = 20  # a scan that took at most this long is run again for every caller
-REST_FACTOR = 20  # a longer scan's result is reused for this many times its duration
+# A scan slower than `QUICK_MS` has its result reused for this many times the scan's duration.
+REST_FACTOR = 20
 REST_MAX_MS = 60_000
-OUTDATED_FACTOR = 2  # a caller waits for a new result if the cached one is this many rests old
+# Once a result is older than its reuse period, a new scan starts in the background. Callers get the
+# old result until its age is this many times that period, and wait for the new one after that.
+OUTDATED_FACTOR = 2
 # How long a caller waits for a scan. It is less than the time after which a client tries another
 # node.
 WAIT_S = 2.0
@@ -35,7 +38,10 @@ class Scans:
         self._scans: dict[Hashable, _Scan] = {}  # least recently used first
 
     async def result(self, key: Hashable, compute: Callable[[], Awaitable[Message]]) -> bytes:
-        """Returns the newest serialized result; empty if the first scan has not finished."""
+        """Returns the newest serialized result for `key`, calling `compute` if it is too old.
+
+        The result is empty if the first scan for `key` has not finished in time.
+        """
         scan = self._scans[key] = self._scans.pop(key, _Scan())
         if len(self._scans) > RESULTS_MAX:
             evicted = self._scans.pop(next(iter(self._scans)))

@@ -19,7 +19,7 @@ def search_text(job: Job) -> str:
 
 
 class SearchTexts:
-    """The searchable words of each range of job names.
+    """Splits the sorted job names into ranges, and caches the searchable words of each range.
 
     Range i holds the names after `_bounds[i]`, up to and including `_bounds[i + 1]`. A range's text
     is built by the first search that reaches it, and dropped when a job in it is created, edited or
@@ -62,7 +62,7 @@ class SearchTexts:
                     names = index.after(start, most=RANGE_JOBS)
                     yield [name for name in names if name <= cursor and name.startswith(prefix)]
                 else:
-                    yield []  # the caller can pause between any two ranges
+                    yield []  # skip the range, but give the caller a chance to pause
 
     def _build(self, jobs: Mapping[str, Job], index: SortedNames, at: int) -> None:
         start, end = self._bounds[at : at + 2]

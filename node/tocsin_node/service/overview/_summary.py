@@ -22,8 +22,8 @@ HOUR_MS = 3_600_000
 HOURS = 24
 EXAMPLES = 5
 GROUPS_SHOWN = 10
-# The most groups of similar errors. A job with a further kind of error is in no group, but still
-# counts as failing.
+# The most groups of similar errors that are tracked. Once there are this many, a job with a new
+# kind of error is put in no group, but still counts as failing.
 GROUPS_MAX = 5_000
 NAMES_MAX = 1_000
 MESSAGE_CHARS = 200
@@ -59,7 +59,8 @@ class Summary:
     def scan(self, jobs: Iterable[Job]) -> Iterator[None]:
         """Adds the jobs and their runs to the summary.
 
-        It yields after each one so that the caller can pause, and the state may change meanwhile.
+        It yields after each job and run so that the caller can pause. The state may change
+        meanwhile.
         """
         for job in jobs:
             self._add_job(job)

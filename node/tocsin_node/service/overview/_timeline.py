@@ -17,15 +17,18 @@ from tocsin_node.planning.states import JobStates, TimeState
 from tocsin_node.service import _convert
 from tocsin_node.service.overview._runs import run_summary
 
-# A ledger range of occurrences without runs of their own is shown as a single entry if it has more
-# than this many.
+# A ledger range of skipped or merged occurrences is listed one occurrence at a time only if it has
+# at most this many. A longer range is shown as a single entry.
 EXPANDED_MAX = 20
 
 
 def entries(
     state: State, job: Job, states: JobStates, before_ms: int, now_ms: int
 ) -> Iterator[GetTimelineResponse.Entry]:
-    """Timeline entries, newest first. The state may change after the first is returned."""
+    """Returns an iterator over a job's timeline entries before `before_ms`, newest first.
+
+    The caller may pause, and so let the state change, once it has taken the first entry.
+    """
     return merge(
         _recorded(state, job, before_ms, now_ms),
         (_backfilled(each, now_ms) for each in states.backfilled(0, before_ms - 1)),

@@ -244,13 +244,14 @@ class OverviewService(ServiceBase):
             await self._slices.begin().run(scanner.scan(filter(None, map(state.job, names))))
             return scanner.response()
 
-        # Operators see error messages, so they do not share a result with viewers.
+        # The cache key includes the caller's operator roles, because only operators may see the
+        # error messages in a result.
         key = type(request), prefixes, context.caller.scopes[Role.OPERATOR], context.caller.closed
         return await self._scans.result(key, compute)
 
 
 def _batches(index: SortedNames, prefixes: Sequence[str], after: str = "") -> Iterator[list[str]]:
-    """The job names that have one of the sorted prefixes, in order."""
+    """Yields batches of the job names that start with one of the sorted `prefixes`, in order."""
     for prefix in prefixes:
         cursor = max(prefix, after)
         while names := index.after(cursor, most=NAMES_AT_ONCE):

@@ -1,1 +1,4 @@
-"""The RPCs about work that cannot proceed until someone acts. leader/stalls/ finds it."""
+"""The RPCs about blocked jobs, which cannot run until someone acts.
+
+A "stall" here is one cause that blocks a job. The code in leader/stalls/ finds these causes.
+"""

@@ -1,4 +1,4 @@
-"""Converts stalls to their API messages."""
+"""Converts stalls, the causes that block jobs, to their API messages."""
 
 from __future__ import annotations
 

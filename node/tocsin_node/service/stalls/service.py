@@ -25,7 +25,7 @@ from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls.survey import StallScan
 from tocsin_node.service.stalls.unheard import UnheardScan
 
-MOVES_MAX = 2_000  # runs per call
+MOVES_MAX = 2_000  # most runs that one MoveRuns call moves
 
 
 class Stalls(ServiceBase):
@@ -62,7 +62,8 @@ class Stalls(ServiceBase):
                 return unheard.response()
             survey = StallScan(self._replica.state, now_ms, self._serving, caller, namespace)
             time_slice = self._slices.begin()
-            for _ in survey.scan(self._names()):  # one step may examine a thousand runs
+            # One step may examine a thousand runs, so check whether to pause after every step.
+            for _ in survey.scan(self._names()):
                 await time_slice.pause_if_expired()
             return survey.response()
 

@@ -1,4 +1,4 @@
-"""Groups the stalls of many jobs by cause, without scanning the jobs that cannot have any."""
+"""Groups blocked jobs by cause, without scanning the jobs that cannot be blocked."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Group = job_pb2.ListStallsResponse.Group
 
 
 def order(group: Group) -> tuple[int, int, str]:
-    """Sorts the largest group first."""
+    """Returns a sort key that puts the group with the most jobs first."""
     return -group.job_count, -group.stall.run_count, group.stall.message
 
 
@@ -39,7 +39,10 @@ def _batches(names: SortedNames) -> Iterator[list[str]]:
 
 
 class StallScan:
-    """The stalls of one namespace, or of all. The monitor role gets counts without names."""
+    """Finds the blocked jobs of one namespace, or of all, and groups them by cause.
+
+    A caller with only the monitor role gets the counts, but no job names.
+    """
 
     def __init__(
         self, state: State, now_ms: int, serving: Serving, caller: Caller, namespace: str
@@ -54,7 +57,10 @@ class StallScan:
         put_time(self._response.scan_time, now_ms)
 
     def scan(self, names: SortedNames) -> Iterator[None]:
-        """Yields after each step; the state may change meanwhile. `names` has every job."""
+        """Performs the scan. `names` must hold the names of all jobs.
+
+        It yields after each step so that the caller can pause. The state may change meanwhile.
+        """
         yield from self._add_pauses()
         done = Seen()
         for name in suspects(self._state, _batches(names)):
@@ -108,8 +114,10 @@ class StallScan:
         group.stall.run_count += stall.run_count
         if stall.blocked_by:
             group.stall.blocked_by = stall.blocked_by
-        if stall.subject in stall.fix.split():  # A command for the cause helps every job.
-            # The repairs of one cause differ only in their end, so the greatest covers the others.
+        # A suggested command that names the cause (`stall.subject`) fixes every job in the group.
+        if stall.subject in stall.fix.split():
+            # The `tocsin job repair` commands for one cause differ only in their `--to` time. The
+            # greatest string has the latest time, and so covers the others.
             group.stall.fix = max(stall.fix, group.stall.fix if group.job_count > 1 else "")
         elif group.job_count > 1 and "{job}" in kind.fix:
             group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")

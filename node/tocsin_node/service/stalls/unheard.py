@@ -1,4 +1,4 @@
-"""Finds what keeps failures from being reported: no subscription, or one that cannot deliver."""
+"""Finds failing jobs that no subscription watches, and subscriptions that cannot deliver."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.overview._runs import last_failure
 from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
 
-DELIVERIES_MAX = 100  # unfinished runs of a subscription that are examined
+DELIVERIES_MAX = 100  # most unfinished runs of one subscription that are examined
 
 
 class UnheardScan:
-    """Covers one namespace, or all. The monitor role gets counts without names."""
+    """Finds why failures go unreported, in one namespace or in all, and groups the jobs by cause.
+
+    A caller with only the monitor role gets the counts, but no job names.
+    """
 
     def __init__(
         self, state: State, now_ms: int, diagnosis: Diagnosis, caller: Caller, namespace: str
@@ -34,7 +37,7 @@ class UnheardScan:
         self._groups: dict[tuple[str, str], Group] = {}
 
     def scan(self) -> Iterator[None]:
-        """Yields after each job; the state may change meanwhile."""
+        """Performs the scan, yielding after each job. The state may change between jobs."""
         state = self._state
         for name in list(state.failed):
             job = self._covered(name)

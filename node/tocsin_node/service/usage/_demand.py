@@ -24,14 +24,17 @@ from tocsin_node.replica import Replica
 LOOKAHEAD_MAX_MS = 15 * MINUTE_MS
 BACKLOG_REST_MAX_MS = MINUTE_MS
 UPCOMING_REST_MAX_MS = 5 * MINUTE_MS
-# A scan's result is reused for several minutes, so it must look further ahead than any caller asks.
+# How many minutes ahead a scan looks. Its result is reused for several minutes, so it must look
+# further ahead than any caller asks.
 SCANNED_MINUTES = (LOOKAHEAD_MAX_MS + 2 * UPCOMING_REST_MAX_MS) // MINUTE_MS + 2
 RUNS_PER_STEP = 16
-SHARDS = 64  # the set of seen jobs is split, so that resizing it never takes long
+# The names of the jobs that a scan has seen are spread over this many sets, so that resizing a set
+# never takes long. This has nothing to do with the cluster's shards.
+SHARDS = 64
 
 _BACKFILL = Cause.BACKFILL
 
-# Runs by queue, namespace and minute since the epoch.
+# Counts of runs, by queue, namespace and minute since the epoch.
 _ByMinute = defaultdict[str, defaultdict[str, Counter[int]]]
 
 
@@ -61,8 +64,9 @@ class Backlog:
         return len(self._replica.state.waiting) + len(self._replica.state.leases)
 
     def cost_us(self) -> int:
-        # A lower cost makes the scan repeat sooner. Use the current number of runs if it is
-        # smaller, so that the end of a backlog is noticed quickly.
+        # The cost is estimated from the number of runs, and a lower cost makes the scan repeat
+        # sooner. Use the current number if it is smaller than the number scanned, so that the end
+        # of a backlog is noticed quickly.
         return 2 * min(self._size, self._unfinished())
 
     def steps(self) -> Iterator[None]:
@@ -92,7 +96,7 @@ class Backlog:
             stage.attempt_count or stage.hand_retry_count or run.origin.cause is _BACKFILL
         ):
             self.oldest_due_ms[namespace] = due_ms
-        # creates the queue's entry even if none of its runs can start
+        # This lookup creates the queue's entry, so the queue is listed even if no run can start.
         ready = self.ready[spec.queue]
         if lease.not_ready(state, own, run, now_ms) is not None:
             return
@@ -106,7 +110,10 @@ class Backlog:
 
 
 def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> bool:
-    """Counts a run in `taken` if its job and concurrency key have room; returns whether they do."""
+    """Returns whether the limits of a run's job and concurrency key would let it start.
+
+    If so, the run is counted in `taken`, which leaves less room for the runs checked after it.
+    """
     may_overlap = run.template.overlap is Overlap.ALLOW or run.origin.child is not None
     most = own.max_held if may_overlap else 1
     rooms = {own.scope: most - own.held} if most else {}
@@ -142,7 +149,7 @@ class Upcoming(OccurrenceCounter):
                 yield None
             for job in jobs:
                 seen = shards[hash(job.name) % SHARDS]
-                if job.name not in seen:  # the walk may find a job twice
+                if job.name not in seen:  # `due.walk` may yield a job twice
                     seen.add(job.name)
                     yield job
 
@@ -155,7 +162,11 @@ class Upcoming(OccurrenceCounter):
 
 
 class Demand:
-    """Combines the backlog and the forecast with the limits and pauses of queues and namespaces."""
+    """Computes how many runs of each queue could execute, now and in the next minutes.
+
+    It applies the limits and pauses of queues and namespaces to the counts from two scans: of the
+    unfinished runs (`Backlog`) and of the jobs that are due soon (`Upcoming`).
+    """
 
     def __init__(self, replica: Replica, backlog: Backlog, upcoming: Upcoming) -> None:
         self._state, self._now_ms = replica.state, replica.clock.now_ms()
@@ -170,7 +181,10 @@ class Demand:
     def fill(
         self, demand: QueueDemand, lookahead_ms: int, includes: Callable[[str], bool]
     ) -> Iterator[None]:
-        """Fills in a queue's counts from the namespaces that `includes` accepts, step by step."""
+        """Fills in a queue's counts from the namespaces that `includes` accepts.
+
+        It yields after each namespace, so that the caller can pause.
+        """
         queue, backlog = demand.name, self._backlog
         running, ready = backlog.running.get(queue, Counter()), backlog.ready.get(queue, {})
         sources = [each[queue] for each in (backlog.delayed, self._upcoming.due) if queue in each]
@@ -193,7 +207,7 @@ class Demand:
         yield
 
     def _most_per_minute(self, scope: Scope) -> int:
-        """How many of the runs of one minute a queue or namespace could execute at once."""
+        """The most runs due in one minute that a queue's or namespace's limits let run at once."""
         gate = self._state.gates.get(scope)
         if gate is None:
             return UNLIMITED

@@ -1,4 +1,7 @@
-"""Reads a namespace's usage from the table of shared limits, and judges how urgent it is."""
+"""Reports how much of each shared limit a namespace uses, and ranks namespaces by urgency.
+
+The shared limits, such as on jobs and payloads, are listed in core/shares.py.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +31,15 @@ _LEVEL = 1 << 48
 OK, NEAR_LIMIT = pb.USAGE_STATUS_OK, pb.USAGE_STATUS_NEAR_LIMIT
 LATE, AT_LIMIT = pb.USAGE_STATUS_LATE, pb.USAGE_STATUS_AT_LIMIT
 
-Rank = tuple[int, str]  # sorts the most urgent namespace first
+Rank = tuple[int, str]  # a sort key, ending in the namespace's name; the most urgent is first
 
 
 class Meter(NamedTuple):
     """The use and limit of one resource across all namespaces. A limit of 0 means none."""
 
     resource: Resource
-    held: Mapping[str, int] | None = None  # use by namespace; None if another process counts it
+    # The amount that each namespace uses. None if another process, not this one, counts it.
+    held: Mapping[str, int] | None = None
     total: int = 0
     limit: int = 0
 

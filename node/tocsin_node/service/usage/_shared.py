@@ -16,12 +16,13 @@ REST_FACTOR = 100
 
 class Scan(Protocol):
     def steps(self) -> Iterator[None]:
-        """Does the work. The state may change after each step."""
+        """Performs the scan, yielding after each step. The state may change between steps."""
 
     def cost_us(self) -> int:
-        """Estimates the CPU time of running the scan again.
+        """Estimates the CPU time, in microseconds, of running the scan again.
 
-        It is not measured, because the elapsed time would mostly be that of other tasks.
+        The time is not measured, because a scan pauses often, so most of its elapsed time is spent
+        in other tasks.
         """
 
 

@@ -1,4 +1,4 @@
-"""The Prometheus series of demand by queue and of usage by namespace."""
+"""Builds the Prometheus metrics for demand by queue and for usage by namespace."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class UsageMetrics:
         return [runs, upcoming, peak]
 
     async def of_namespaces(self) -> list[Metric]:
-        """Returns the series of each namespace. Zero values, which are most, are left out."""
+        """Returns each namespace's metrics. Most values are zero, and those are left out."""
         used = _gauge("namespace_usage", "Use of a shared limit.", "namespace", "resource")
         quotas = _gauge("namespace_quota", "Quota of a shared limit.", "namespace", "resource")
         limits = _gauge("shared_limit", "A limit that all namespaces share.", "resource")

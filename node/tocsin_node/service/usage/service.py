@@ -24,10 +24,10 @@ from tocsin_node.service.usage._shared import Shared
 
 LOOKAHEAD_MS = 5 * MINUTE_MS
 RANKING_REST_MAX_MS = 30_000
-# A caller that sees at most this many namespaces gets them sorted for its call. Other callers share
-# one cached order of all namespaces.
+# If a caller may see at most this many namespaces, they are sorted by urgency for each call. Other
+# callers share one cached order of all namespaces.
 RANKED_PER_CALL_MAX = 100
-ORDERS_KEPT = 16  # sort orders that are cached for the later pages of lists
+ORDERS_KEPT = 16  # most sort orders kept so that a list's later pages use the order of its first
 
 
 class UsageService(ServiceBase):
@@ -45,7 +45,8 @@ class UsageService(ServiceBase):
             clock, slices, lambda: Upcoming(replica), rest_max_ms=_demand.UPCOMING_REST_MAX_MS
         )
         self._ranking = Shared(clock, slices, self._rank_all, rest_max_ms=RANKING_REST_MAX_MS)
-        self._orders: dict[str, list[Rank]] = {}  # by the id in page tokens, oldest first
+        # Cached sort orders, oldest first. The key is the id that a page token carries.
+        self._orders: dict[str, list[Rank]] = {}
 
     def close(self) -> None:
         for shared in self._backlog, self._upcoming, self._ranking:
@@ -79,10 +80,14 @@ class UsageService(ServiceBase):
         context: CallContext,
         holds: Callable[[str], bool] | None = None,
     ) -> tuple[pb.ListUsageResponse, list[int], str]:
-        """Returns a page, each row's rank and, if `holds` is given, the cached sort order's id.
+        """Returns a page of ListUsage, the sort rank of each row, and the id of the sort order.
+
+        The ranks and the id serve to merge the pages of several shards. The id is "" unless `holds`
+        is given.
 
         Args:
-            holds: for one shard's part of a list, whether a namespace is on this shard.
+            holds: whether a namespace is on this shard. Given when the page is one shard's part of
+                a list.
         """
         faults, caller = Violations(), context.caller
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False).namespace
@@ -185,7 +190,10 @@ class UsageService(ServiceBase):
 
 
 def _counted_for(caller: Caller, queue: str) -> Callable[[str], bool]:
-    """Returns a test for which namespaces to count. A worker of the queue may count them all."""
+    """Returns a test for whether a namespace's runs count in the demand that the caller sees.
+
+    A worker of the queue sees the demand of all namespaces.
+    """
     if caller.sees_totals or caller.has(Role.WORKER, queue):
         return lambda namespace: True
     return caller.sees
