@@ -14,9 +14,10 @@ from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
 PERIOD_MS = 1_000
-# Ping period until a member first answers. It is short because a new cluster waits for answers.
+# A peer that has not answered yet is pinged at this shorter interval, because a new cluster waits
+# for its members' clock readings.
 EAGER_PERIOD_MS = 100
-# How long a member's reported fitness stays valid.
+# How long a member's report on whether it is fit to lead stays valid.
 FRESH_MS = 5_000
 # The reason that a node reports when low disk space makes it unfit to lead.
 DISK_LOW = "its disk is low on space (see raft.disk_min_free)"
@@ -41,7 +42,7 @@ class NodeClock(Protocol):
         """Records a member's wall time from its reply to a clock ping."""
 
     def unfit(self) -> Sequence[str]:
-        """Why this node should not lead; empty if it may."""
+        """Returns the reasons why this node should not lead; empty if it is fit to lead."""
 
     def doubts(self, node_id: str, *, wall_ms: int | None, tzdata: str) -> str:
         """Returns why this node considers another member unfit to lead; empty if it does not.
@@ -53,7 +54,7 @@ class NodeClock(Protocol):
 
 @dataclass(frozen=True)
 class Fitness:
-    """A node's own reasons why it should not lead, if any, and its tzdata version."""
+    """A node's report on itself: any reasons why it should not lead, and its tzdata version."""
 
     reasons: tuple[str, ...] = ()
     tzdata: str = ""
@@ -99,7 +100,7 @@ class ClockPings:
         self._answers: dict[str, Answer] = {}
 
     def tick(self) -> None:
-        """Pings each connected peer whose period has passed. Call it often."""
+        """Pings each connected peer that is due for a clock ping. Call it often."""
         now_ms = self._clock.elapsed_ms()
         for peer in self._members.peers:
             if not self._core.is_connected(peer):
@@ -111,7 +112,7 @@ class ClockPings:
                 self._core.send(peer, {"type": "clock_ping", "sent": now_ms})
 
     def forget(self, node: Any) -> None:
-        """Drops a member's last answer when its link changes, as it may have restarted since."""
+        """Drops a member's last reply when its connection changes, as it may have restarted."""
         self._answers.pop(node.id, None)
 
     def handle_ping(self, node: Any, message: Message) -> None:
@@ -131,7 +132,7 @@ class ClockPings:
         now_ms = self._clock.elapsed_ms()
         round_trip_ms = now_ms - message["sent"]
         if round_trip_ms < 0:
-            return  # The ping was sent by an earlier process of this node.
+            return  # This node sent the ping before it last restarted.
         fitness = Fitness(tuple(message["unfit"]), message["tzdata"])
         self._answers[node.id] = Answer(fitness, now_ms)
         self._clock.measured(node.id, wall_ms=message["wall"], round_trip_ms=round_trip_ms)

@@ -1,8 +1,11 @@
-"""Makes all members compute a state digest, or take a checkpoint, after the same log entry.
+"""Makes all members hash their state, or take a snapshot, after the same log entry.
 
-The leader's request names the index of its last entry. Links keep messages in order, so a follower
-reads the request before any later entry, and cannot have applied past it. Nothing enters the log. A
-request that is lost or comes late only leaves that member without a digest.
+The hash is called a digest, and the snapshot a checkpoint.
+
+The leader's request names the index of its last entry. Messages arrive in order, so a follower
+reads the request before any later entry, and cannot have applied past that index. The request is
+not written to the log. A request that is lost or comes late only leaves that member without a
+digest.
 """
 
 from __future__ import annotations
@@ -18,8 +21,8 @@ from tocsin_node.raft.errors import SnapshotFailed
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import StateDigest
 
-# After computing a digest, the leader requests no new one for this many times as long as the
-# computation took.
+# After computing a digest, the leader waits REUSE_FACTOR times as long as the computation took
+# before it requests another.
 REUSE_FACTOR = 10
 _CHECKPOINTS_KEPT = 8
 
@@ -33,15 +36,16 @@ class Core(Protocol):
 
 
 class Comparison:
-    """Sends and serves requests for a digest or checkpoint at a given log index.
+    """Sends and serves requests to hash the state or take a snapshot at a given log index.
 
     Attributes:
         newest: the most recently requested digest; its value is empty until it is computed.
 
     Args:
         form: returns the version of the state's encoding.
-        digest: captures the state before it returns, and hashes it in the background.
-        checkpoint: takes a checkpoint (a periodic snapshot) at the given index, just applied.
+        digest: starts hashing the state as it is now, and returns a future for the hash.
+        checkpoint: takes a checkpoint (a periodic snapshot) at the given log index, which has just
+            been applied.
         checkpoint_index: the log index of the snapshot that the node started from.
     """
 
@@ -69,23 +73,24 @@ class Comparison:
         self._may_realign = True
 
     def begin(self) -> None:
-        """On the leader: asks every member for a digest, unless the last one is recent."""
+        """Asks every member to hash its state, if this node leads and no hash is recent."""
         is_busy = self._hashing is not None or "digest" in self._wanted
         if self._core.is_leader() and not is_busy and self._core.now() >= self._reuse_until:
             self._ask("digest")
 
     def note_checkpoint(self, index: int) -> None:
-        """Records that a checkpoint was due after this entry."""
+        """Records that a checkpoint (a periodic snapshot) was due after the entry at `index`."""
         self._checkpoints.append(index)
         self._may_realign = True
 
     def note_peer_checkpoint(self, index: int) -> None:
-        """On the leader: requests a common checkpoint if a peer took one at a different index.
+        """Makes all members take a snapshot together if a peer's periodic ones are out of step.
 
-        A node counts entries towards its next checkpoint from the snapshot that it received or
-        started from, which may lie between the leader's checkpoints. Nodes with different
-        `snapshot_every` settings never stay aligned, so the leader asks at most once for each of
-        its own regular checkpoints.
+        Only the leader does this. `index` is where the peer took a checkpoint (a periodic
+        snapshot), and states can be compared only at equal indexes. A node counts entries towards
+        its next checkpoint from the snapshot that it received or started from, which may lie
+        between the leader's checkpoints. Nodes with different `snapshot_every` settings never stay
+        aligned, so the leader asks at most once for each of its own regular checkpoints.
         """
         is_known = self._checkpoints[0] < index <= self._core.applied_index()
         is_other = is_known and index not in self._checkpoints
@@ -118,7 +123,7 @@ class Comparison:
         self.reached(self._core.applied_index())
 
     def reached(self, index: int) -> None:
-        """Takes any checkpoint or digest requested for this index, which was just applied."""
+        """Takes any snapshot or state hash requested for `index`, which has just been applied."""
         if not self._wanted:
             return
         if self._is_due("checkpoint", index) and index not in self._checkpoints:
@@ -135,7 +140,8 @@ class Comparison:
     def _hashed(self, done: asyncio.Future[bytes], index: int, began: float) -> None:
         self._hashing = None
         self._reuse_until = self._core.now() + REUSE_FACTOR * (self._core.now() - began)
-        with contextlib.suppress(SnapshotFailed, asyncio.CancelledError):  # The node is stopping.
+        # Hashing fails with these errors only when the node is stopping.
+        with contextlib.suppress(SnapshotFailed, asyncio.CancelledError):
             digest = done.result()
             if self.newest is not None and self.newest.index == index:
                 self.newest = StateDigest(index, self._form(), digest)

@@ -15,7 +15,7 @@ class ConfigurationLog:
 
     Args:
         forbid_downgrade: makes release 0.1.0 refuse the data folder. It is called before a
-            membership entry reaches the disk, because that release would skip the entry.
+            membership entry reaches the disk, because release 0.1.0 would ignore the entry.
     """
 
     def __init__(
@@ -26,10 +26,11 @@ class ConfigurationLog:
         self._forbid_downgrade = forbid_downgrade
         self._base = members.founding
         self._base_index = 0
-        self._later: list[tuple[Configuration, int]] = []  # each with the term of its entry
+        # The configurations in the log after the snapshot, each with the term of its entry.
+        self._later: list[tuple[Configuration, int]] = []
 
     def load(self, snapshot: Snapshot | None) -> None:
-        """Rereads the configurations from the snapshot and log, at startup or after an install."""
+        """Rereads the member lists from the snapshot and log, at startup or on a new snapshot."""
         if snapshot is not None:
             self._base = snapshot.configuration or self._members.founding
             self._base_index = snapshot.at
@@ -39,7 +40,7 @@ class ConfigurationLog:
         self._members.commit(self._base)
 
     def update(self, offered: Iterable[LogEntry]) -> None:
-        """Updates the configuration after the journal appended or replaced entries."""
+        """Updates the current member list after log entries were appended or replaced."""
         self._drop_truncated()
         for entry, index, term in offered:
             if entry[:1] != MEMBERSHIP or self._journal.term_at(index) != term:
@@ -52,7 +53,7 @@ class ConfigurationLog:
             self._members.use(latest)
 
     def at(self, index: int) -> Configuration | None:
-        """Returns the configuration at an applied index; None if it is still the founding one."""
+        """Returns the member list as of an applied log index; None if it had never changed."""
         earlier = (found for found, _ in reversed(self._later) if found.index <= index)
         found = next(earlier, self._base)
         return found if found.index else None

@@ -1,11 +1,12 @@
 """The PySyncObj subclass, reduced to elections, replication and commit.
 
-It depends on private parts of one PySyncObj release, so other releases are refused. It overrides:
+The subclass depends on private parts of one PySyncObj release, so other releases are refused. It
+overrides:
 - the apply step, so that nothing is unpickled;
 - the command queue: no command is forwarded to the leader, and the next batch is appended right
   after apply, so one message carries both the batch and the new commit index;
 - becoming leader, so that the no-op entry is durable before it counts towards a quorum;
-- sending entries, to respect each link's send window and avoid pickled chunks;
+- sending entries, to limit the unsent bytes on each connection and avoid pickled chunks;
 - elections (to add pre-vote), log compaction (off) and the transport (replaced).
 """
 
@@ -49,20 +50,28 @@ SUPPORTED_VERSION = "0.3.17"
 # ignores the types that Tocsin adds, such as configuration.MEMBERSHIP.
 REGULAR = b"\x00"
 
-# Maximum entry bytes per message. PySyncObj would send a larger entry in pickled chunks.
+# The limit on the bytes of log entries in one message. PySyncObj would split an entry above this
+# size into pickled chunks.
 APPEND_BYTES_MAX = 8 * 1024 * 1024
-# Bytes sent to one peer in one engine pass, so that a lagging peer does not delay the others.
+# The leader sends a peer about this many bytes of entries at a time, so that a lagging peer does
+# not delay the other peers.
 SEND_BYTES_PER_PASS = 512 * 1024
-# How long the leader waits for a batch to carry a new commit index, before sending it alone.
+# A new commit index normally reaches the followers with the next log entry. If there is no new
+# entry within this time, the leader sends the commit index in a message of its own.
 COMMIT_NOTICE_DELAY_S = 0.005
-# Maximum committed entries that a follower leaves unapplied while its journal is syncing.
+# While its journal is syncing, a follower postpones applying up to this many committed entries.
 APPLY_LATER_MAX = 16
-# Time limit for applying entries in one pass, because readers and peers wait meanwhile.
+# How long a node applies entries before it yields the event loop, on which API calls and peers'
+# messages are waiting.
 APPLY_SLICE_S = 0.004
-APPLY_ENTRIES_MAX = 1_000  # per pass; a starting node may have a very long backlog
-# Range of the random delay before an election after the link to the leader closes.
+# At most this many entries are fetched to be applied at a time, because a starting node may have a
+# very long backlog.
+APPLY_ENTRIES_MAX = 1_000
+# When its connection to the leader closes, a follower tries to start an election after a random
+# delay in this range.
 LOST_LEADER_S = (0.01, 0.1)
-DEADLINE_MARGIN_S = 0.002  # added to sleeps, as PySyncObj acts only after a deadline has passed
+# The engine sleeps this much past a deadline, because PySyncObj acts only once it has passed.
+DEADLINE_MARGIN_S = 0.002
 _NEVER = 2**62
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
@@ -81,7 +90,7 @@ _syncobj.PIPE_NOTIFIER_ENABLED = False
 
 
 class Hooks(Protocol):
-    """Engine callbacks that run inside a pass (`doTick`). None of them may start another pass."""
+    """The engine's callbacks for `RaftCore`. They run inside `doTick`, and must not re-enter it."""
 
     def apply_entry(self, index: int, term: int, entry: bytes) -> None: ...
     def may_apply(self) -> bool: ...
@@ -205,7 +214,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         super().__init__(members.own, members.voting_peers, conf=conf, transport=transport)
         self._configuration = members.configuration
         members.listeners.append(self._on_members_changed)
-        # Entries that the snapshot covers are not applied again.
+        # The state was restored from a snapshot, so start applying after the snapshot's index.
         self._SyncObj__raftLastApplied = journal.getRaftCommitIndex()
         transport.outgoing = self.rules.outgoing
         transport.receive = self.receive
@@ -310,7 +319,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 self.configurations.update(entries)
 
     def _is_from_outsider(self, node: PeerNode, kind: str) -> bool:
-        """Whether this is a vote from a non-voter or an ack from a non-member, which is ignored.
+        """Whether to ignore a message: a vote from a non-voter, or an ack from a non-member.
 
         Requests are never ignored, because the sender's log may have a newer member list.
         """
@@ -322,7 +331,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         old, self._configuration = self._configuration, self.members.configuration
         if old is self._configuration:
             return
-        # PySyncObj counts these nodes for elections, commits and stepping down.
+        # PySyncObj computes its majorities from `otherNodes`, for elections, commits and stepping
+        # down, so the set must hold only voters.
         self._SyncObj__otherNodes = set(self.members.voting_peers)
         for node in self.members.other_known_nodes():
             if node not in self.members.peers:
@@ -334,7 +344,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             if node.id not in old.voters:
                 self._SyncObj__lastResponseTime[node] = self.now()
         if self.is_candidate():
-            self.step_down()  # An installed snapshot changed the voters, so the votes are void.
+            # An installed snapshot has changed the set of voters, so abandon this election.
+            self.step_down()
 
     def _start_replication(self, node: PeerNode) -> None:
         self._SyncObj__raftNextIndex[node] = self._journal.last_index + 1
@@ -343,7 +354,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _is_without_vote(self, node: PeerNode, message: Message) -> bool:
         """Handles a vote or ack that must not count because this node or the peer is rejoining.
 
-        Returns whether the message was handled here.
+        Returns True if the message was handled here and must not be passed on to PySyncObj.
         """
         kind = message["type"]
         if self.rejoin.rejoining and kind in ("request_vote", "pre_vote", "timeout_now"):
@@ -356,7 +367,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if self.rejoin.has_vote(node):
             return False
         if kind == "next_node_idx" and self.is_leader() and message["term"] == self.current_term():
-            # Track progress, but do not count the ack for commits or as contact with a quorum.
+            # Record how much of the log the rejoining peer has stored. Its ack must not count
+            # towards a commit, or as proof that this leader still reaches a quorum.
             if message["success"]:
                 self.rejoin.acked(node, message["next_node_idx"] - 1)
                 self.keep_next_index(node, message["next_node_idx"])
@@ -367,8 +379,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _is_connecting(self) -> bool:
         """Whether this node has just started and is not yet connected to all of its peers.
 
-        It ignores pre-votes meanwhile, because a peer's hello may still show that this node has
-        lost data.
+        The node ignores pre-votes during that time, because the first message from a peer that is
+        not connected yet may show that this node has lost data.
         """
         starting = self.now() < self._connect_until
         return starting and not all(map(self.is_connected, self.members.peers))
@@ -395,7 +407,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self.rules.forget(node)
 
     def replication_fault(self, node: PeerNode) -> str:
-        """Why a peer is not storing the log; empty if it is, or if it is merely down."""
+        """Returns why a peer is not storing the log; empty if it is healthy or merely down."""
         if not self.is_connected(node):
             if reason := self._links.mismatches.get(node.id):
                 return reason
@@ -406,7 +418,10 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return self._replication.fault(node.id, self._journal.last_index, self.now())
 
     def share_progress(self) -> None:
-        """Sends this node's progress to its peers, and saves what it knows of theirs."""
+        """Tells the peers how much this node has stored, and saves its records of each member.
+
+        `RollbackGuard` uses those records to detect a member that has lost data.
+        """
         for node in self.members.peers:
             self.send(node, self._guard.announcement())
         self._guard.save()
@@ -426,11 +441,11 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return self.rejoin.has_vote(node)
 
     def vote_for(self, node: PeerNode) -> None:
-        """Durably records a vote for this node's leader in the current term."""
+        """Durably records a vote for `node`, which already leads the current term."""
         self._SyncObj__setCurrentTerm(self.current_term(), node.id)
 
     def is_doubted(self, node: PeerNode) -> bool:
-        """Whether this node judges a peer unfit to lead, by its clock or tzdata."""
+        """Whether this node considers a peer unfit to lead, given the peer's clock and tzdata."""
         if self._clock is None or self.clocks is None:
             return False
         told = self.clocks.of(node)
@@ -484,7 +499,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLeader = None
 
     def step_down(self) -> None:
-        """Becomes a follower. The others elect a leader after their election timeout."""
+        """Becomes a follower. The cluster elects a new leader after an election timeout."""
         self._SyncObj__setState(_FOLLOWER)
         self.forget_leader()
 
@@ -501,7 +516,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return majority_holds > self.commit_index() or self.has_backlog()
 
     def has_work(self) -> bool:
-        """Whether an engine pass would find something to commit, to send or to apply."""
+        """Whether this node has entries to commit, to send or to apply."""
         return self.applied_index() < self.commit_index() or self.can_advance()
 
     def time_to_deadline(self) -> float:
@@ -515,7 +530,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return float(deadline) - self.now() + DEADLINE_MARGIN_S
 
     def has_backlog(self) -> bool:
-        """Whether a peer lacks entries that its link has room for now."""
+        """Whether this leader has unsent entries for a peer whose send buffer has room for them."""
         if not self.is_leader():
             return False
         first, last = self._journal.readable_after, self._journal.last_index
@@ -539,13 +554,13 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._hooks.on_progress()
         return index
 
-    # Overrides of PySyncObj's private methods, under their mangled names.
+    # The `_SyncObj__` methods below override private methods of PySyncObj, by their mangled names.
 
     def applies_later(self) -> bool:
         """Whether this follower should defer applying entries until its journal sync completes.
 
-        The follower acknowledges entries as soon as they are durable, and the commit waits for
-        that. Applying a large entry during the sync would delay the acknowledgement.
+        The follower acknowledges entries as soon as they are durable, and the leader needs that
+        acknowledgement to commit them. Applying a large entry during the sync would delay it.
         """
         behind = self.commit_index() - self.applied_index()
         return (
@@ -562,7 +577,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         applied = self._apply_entries()
         appended = self._hooks.append_batch()
         if applied and not appended and not self._commit_unsent and self.is_leader():
-            # Delay announcing the commit: a new batch often follows, and one message carries both.
+            # Wait briefly before sending the new commit index to the followers. Another log entry
+            # often follows soon, and one message can then carry both.
             self._commit_unsent = True
             self._commit_unsent_since = self._links.loop.time()
             if self._commit_timer is None:
@@ -605,7 +621,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         super()._SyncObj__onNodeDisconnected(node)
         if node == self._getLeader():
             self._prevote.lost_leader()
-            # Randomised, because the other followers lost the leader at the same moment.
+            # The delay is random, because the other followers lost the leader at the same moment
+            # and must not all start an election at once.
             lost = self.now()
             self._SyncObj__raftElectionDeadline = lost + random.uniform(*LOST_LEADER_S)  # noqa: S311
             self._hooks.on_progress()
@@ -629,7 +646,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 self._send_entries(node)
 
     def _send_entries(self, node: PeerNode) -> None:
-        """Sends a peer the missing entries that fit its send window, or else a heartbeat."""
+        """Sends a peer the entries that it lacks, as far as its buffer allows, or a heartbeat."""
         if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
         if self.next_index(node) <= self._journal.first_index:
@@ -671,7 +688,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 return
 
     def _entries_from(self, index: int) -> list[LogEntry]:
-        """The entries for one message; none if the log ends before the index or cannot be read."""
+        """Returns one message's entries, starting at `index`; empty if absent or unreadable."""
         entries: list[LogEntry] = []
         if self._journal.readable_after < index <= self._journal.last_index:
             try:
@@ -682,7 +699,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         self._replication = ReplicationMonitor(self.now())
-        for node in self.members.peers:  # PySyncObj would initialise only the voters.
+        # PySyncObj sets the next and match indexes only for voters, but a learner needs them too.
+        for node in self.members.peers:
             self._start_replication(node)
         super()._SyncObj__onBecomeLeader()
         # PySyncObj may count this node's copy of the new term's no-op entry towards a quorum before

@@ -1,4 +1,4 @@
-"""One shared timer for calls with the same timeout that start in the same event loop iteration.
+"""Lets calls share one timer if they have equal timeouts and start in the same loop iteration.
 
 A timer per call costs more than the rest of a cheap call, and under load hundreds of calls start
 per iteration. The timer is cancelled when its last call ends.
@@ -13,7 +13,7 @@ Expire = Callable[[float], None]
 
 
 class Deadline:
-    """A shared timer. Each call must call `leave` exactly once, however it ends."""
+    """A timer shared by several calls. Each must call `leave` exactly once, even if it fails."""
 
     __slots__ = ("_expire", "_left", "_timeout", "_timer")
 
@@ -46,7 +46,11 @@ class Deadlines:
         self._open: dict[float, Deadline] = {}
 
     def enter(self, timeout: float, expire: Expire) -> Deadline:
-        """Calls `expire(timeout)` after `timeout` seconds, unless every call has left by then."""
+        """Adds a call to a shared timer, and returns that timer.
+
+        The timer calls `expire(timeout)` after `timeout` seconds, unless all calls that share it
+        have called `leave` by then. So `expire` may run for a call that has already finished.
+        """
         deadline = self._open.get(timeout)
         if deadline is None:
             if not self._open:

@@ -1,4 +1,4 @@
-"""Opens TCP connections to a peer whose DNS records may appear late, change or be dead."""
+"""Opens TCP connections to a peer, whose DNS records may be missing, changing or stale."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from typing import Any
 from tocsin_node.runtime.tasks import spawn
 
 CONNECT_TIMEOUT_S = 4.0
-NEXT_RECORD_DELAY_S = 0.25  # wait before also trying the next DNS record, in parallel
+# If a connection attempt takes this long, the next DNS record is tried in parallel.
+NEXT_RECORD_DELAY_S = 0.25
 RESOLVE_PERIOD_S = 1.0
 
 
 class Unreachable(Exception):
-    """No connection could be made. The message gives the reason for each record."""
+    """No connection could be made. The message gives the reason for each address that was tried."""
 
 
 class Dialer:
@@ -31,7 +32,7 @@ class Dialer:
         self._attempts = 0
 
     async def connect(self) -> socket.socket:
-        """Returns a non-blocking socket to the first record that accepts. Raises Unreachable."""
+        """Returns a non-blocking socket to the first address that accepts. Raises Unreachable."""
         await self._resolve()
         if not self._records:
             raise Unreachable(f"cannot resolve {self._host}: {self._resolve_error}")
@@ -41,7 +42,7 @@ class Dialer:
         return await _race(self._records[first:] + self._records[:first])
 
     async def _resolve(self) -> None:
-        """Refreshes the records. The last known ones stay in use while lookups fail."""
+        """Looks up the host's DNS records again. If the lookup fails, the old ones stay in use."""
         loop = asyncio.get_running_loop()
         if loop.time() - self._resolved_at < RESOLVE_PERIOD_S:
             return
@@ -80,7 +81,7 @@ async def _race(records: list[Any]) -> socket.socket:
 
 
 async def _connect(record: Any) -> socket.socket | str:
-    """The connected socket, or the reason for the failure."""
+    """Connects to one DNS record's address. Returns the socket, or the reason for the failure."""
     family, kind, protocol, _, address = record
     try:
         sock = socket.socket(family, kind, protocol)

@@ -15,7 +15,8 @@ class LeaderEvents:
 
     def __init__(self, node_id: str) -> None:
         self.subscribers: list[Callable[[LeaderEvent], None]] = []
-        self.serving_term: int | None = None  # set between "elected" and "deposed"
+        # The term in which this node is the serving leader; None while it is not.
+        self.serving_term: int | None = None
         self._id = node_id
         self._leader_id: str | None = None
 

@@ -1,9 +1,9 @@
 """Keeps founders on new data folders from creating a second cluster.
 
-A founder's folder is new until every other founder has accepted it. Each node remembers the data
-folder that it first saw for each peer id, so a founder whose disk was wiped is refused by any peer
-that still has its data. If a new folder is refused, its node stops and cannot start on it again.
-See docs/internals/raft.md.
+A founder's data folder counts as new until every other founder has accepted a connection from the
+node that runs on it. Each node remembers the data folder that it first saw for each peer id, so a
+founder whose disk was wiped is refused by any peer that still has its data. If a new folder is
+refused, its node stops and cannot start on it again. See docs/internals/raft.md.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ class Founding:
     """Tracks which founders have accepted this node's folder, and delays the first election.
 
     Args:
-        needs_all: whether the first election waits for every founder. Otherwise it waits only for
-            `patience_s`, in which the members of an existing cluster can refuse this node.
+        needs_all: whether the first election waits for every founder. If False, it waits only
+            `patience_s` seconds, which gives the members of an existing cluster time to refuse this
+            node.
     """
 
     def __init__(
@@ -51,8 +52,8 @@ class Founding:
     def may_stand(self) -> bool:
         """Whether this node may start an election.
 
-        A node on a new folder waits for the other founders, unless a term above 0 shows that an
-        election has already been held.
+        A founder waits until the other founders have accepted its data folder, unless a term above
+        0 shows that an election has already been held.
         """
         if not self._folder.is_new or self._term():
             return True
@@ -68,15 +69,20 @@ class Founding:
         return False
 
     def accepted_by(self, peer: PeerNode) -> None:
-        """Records that a voting peer has checked this node's folder and kept the link."""
+        """Records that a voting peer has checked this node's data folder ID and accepted it."""
         self._accepted_by.add(peer.id)
         self._confirm()
 
     def refused_by(self, peer_id: str, reason: str) -> None:
-        """Handles a peer's refusal: raises FolderRefused if this node's folder is still new."""
+        """Handles a peer's refusal of this node's data folder.
+
+        If the other founders have not all accepted the folder yet, it marks the folder as refused
+        and raises FolderRefused, which stops the node. Otherwise it does nothing.
+        """
         if self._folder.is_new:
             reason = f"{peer_id} reports {reason}"
-            with contextlib.suppress(OSError):  # The node stops in any case.
+            # The node must stop even if the refusal cannot be written to its folder.
+            with contextlib.suppress(OSError):
                 self._folder.mark_refused(reason)
             raise FolderRefused(self._members.own.id, reason)
 

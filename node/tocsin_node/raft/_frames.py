@@ -17,13 +17,13 @@ import msgspec
 # A message can hold two log entries of the maximum size (4 MiB each). The last MiB is for the other
 # fields and the framing.
 FRAME_BYTES_MAX = 9 * 1024 * 1024
-# Frame limit until the peer has identified itself.
+# The size limit for frames from a peer that has not identified itself yet.
 HELLO_BYTES_MAX = 4096
 PROTOCOL_VERSION = 1
 
 LENGTH = struct.Struct(">I")
 
-# A dict with the message type under "type", the form that PySyncObj uses too.
+# A decoded message is a dict with its type under the key "type", as in PySyncObj.
 Message = dict[str, Any]
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
@@ -48,7 +48,7 @@ class LogState(msgspec.Struct):
 
 
 class Progress(msgspec.Struct):
-    """Lower bounds on what one data folder has stored.
+    """What one node is known to have stored in its data folder. Each value is a lower bound.
 
     Attributes:
         folder: the data folder's random ID.
@@ -79,10 +79,12 @@ class Hello(TypedDict):
         members: the founders' ids, sorted.
         log: the sender's term, vote and last log entry.
         stored: the highest committed index on the sender's disk.
-        expects: what the sender knows that the receiver has stored (see _rollback.py).
+        expects: the sender's record of what the receiver has stored. A receiver that has less has
+            lost data (see _rollback.py).
         backup: the fingerprint of the backup that the cluster was restored from, if any.
         new: whether the sender's folder still awaits acceptance by the other founders. A receiver
-            that accepts it sends a message at once, as proof (see _founding.py).
+            that accepts the folder sends a keep-alive at once, so that the sender learns of it (see
+            _founding.py).
         shard: the sender's shard; absent for shard 0.
     """
 
@@ -108,7 +110,7 @@ class Hello(TypedDict):
 class Refused(TypedDict):
     """The reason for a refusal, sent before the link is closed so that both nodes can log it.
 
-    `established`: the sender has taken part in a cluster, or was restored from a backup.
+    `established` is true if the sender has taken part in a cluster, or was restored from a backup.
     """
 
     reason: ShortText
@@ -153,10 +155,10 @@ class TimeoutNow(TypedDict):
 
 
 class PreVote(TypedDict):
-    """Asks whether a vote in `term` would be granted. It changes no state at either end.
+    """Asks whether the receiver would vote for the sender in `term`. It changes no state.
 
-    `fit` is whether the sender considers its disk, clock and tzdata good enough to lead. `wall` and
-    `tzdata` let the receiver check that too.
+    `fit` is whether the sender considers its disk, clock and tzdata good enough to lead. `wall`
+    (its wall time) and `tzdata` (its tzdata version) let the receiver make its own judgement.
     """
 
     term: Count
@@ -170,7 +172,7 @@ class PreVote(TypedDict):
 
 
 class PreVoteReply(TypedDict):
-    """`term` is the sender's own current term; `round` and `granted` answer a PreVote."""
+    """The answer to the PreVote with the same `round`. `term` is the sender's own current term."""
 
     term: Count
     round: Count
@@ -178,9 +180,10 @@ class PreVoteReply(TypedDict):
 
 
 class Ping(TypedDict):
-    """Asks a peer to confirm that the leader of `term` still leads. Round 0 is only a keep-alive.
+    """Asks a peer to confirm that the sender, the leader of `term`, still leads.
 
-    `stored` is the highest committed index on the sender's disk.
+    A ping with `round` 0 is only a keep-alive, and gets no answer. `stored` is the highest
+    committed index on the sender's disk.
     """
 
     term: Count
@@ -195,10 +198,10 @@ class Pong(TypedDict):
 
 
 class RejoinReady(TypedDict):
-    """Tells the leader that the sender, which is rejoining, is linked to every member.
+    """Tells the leader that the sender, which is rejoining, is connected to every member.
 
-    That proves that no earlier process with the sender's id is still linked to one. `configuration`
-    is the log index of the member list that the sender used.
+    A member accepts one connection per node id, so no earlier process with the sender's id can
+    still be connected. `configuration` is the log index of the member list that the sender used.
     """
 
     term: Count
@@ -206,18 +209,18 @@ class RejoinReady(TypedDict):
 
 
 class Admit(TypedDict):
-    """The leader of `term` restores the vote of a node that has stored the log up to `index`."""
+    """Sent by the leader: the rejoining receiver may vote again once it has stored `index`."""
 
     term: Count
     index: Count
 
 
 class VotesAgain(TypedDict):
-    """The sender was rejoining when this link opened, and has now regained its vote."""
+    """Announces that the sender, which was rejoining when it connected, has regained its vote."""
 
 
 class SnapshotChunk(TypedDict):
-    """A piece of the snapshot at entry `index`. An empty one asks for the offset to resume at."""
+    """Part of the snapshot at entry `index`. Empty `data` asks how many bytes have arrived."""
 
     term: Count
     index: Count
@@ -228,7 +231,7 @@ class SnapshotChunk(TypedDict):
 
 
 class SnapshotAck(TypedDict):
-    """`offset` is how many contiguous bytes of the snapshot at entry `index` have arrived."""
+    """Confirms that the first `offset` bytes of the snapshot at entry `index` have arrived."""
 
     term: Count
     index: Count
@@ -236,10 +239,12 @@ class SnapshotAck(TypedDict):
 
 
 class StateDigest(TypedDict):
-    """A digest of the sender's state after entry `index`; `answer` asks for the receiver's.
+    """A hash of the sender's state after log entry `index`.
 
-    `form` is the version of the state's encoding; only digests of the same form are compared. With
-    `request`, the message carries no digest and asks for one or for a checkpoint (_comparison.py).
+    If `answer` is set, the receiver replies with its own hash for that index. `form` is the version
+    of the state's encoding; only hashes of the same form are compared. If `request` is set, the
+    message carries no hash, and asks the receiver to compute one or to take a snapshot at `index`
+    (see _comparison.py).
     """
 
     index: Count
@@ -256,7 +261,7 @@ class ClockPing(TypedDict):
 
 
 class ClockPong(TypedDict):
-    """`wall` is the sender's wall time (UTC milliseconds); `unfit` says why it should not lead."""
+    """Answers a ClockPing with the sender's wall time (UTC ms) and its reasons not to lead."""
 
     sent: Count
     wall: Count
@@ -335,7 +340,7 @@ class FrameReader:
         self._kept += data
 
     def next(self) -> Message | None:
-        """The next message; None until more bytes come.
+        """Returns the next message, or None if its frame has not arrived completely.
 
         Raises:
             BadFrame: the stream cannot be read any further.

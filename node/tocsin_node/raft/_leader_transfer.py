@@ -1,4 +1,4 @@
-"""Leadership transfer: on request, when the leader is unfit, or when its disk is slow.
+"""Transfers leadership on request, or automatically if the leader is unfit or its disk is slow.
 
 Proposals wait during a transfer, so an automatic one starts only if it can finish soon. The
 successor must be fit to lead, have a vote, and hold the whole log.
@@ -19,11 +19,12 @@ from tocsin_node.raft.errors import NotLeader, RaftError, TransferFailed, Transf
 from tocsin_node.raft.members import PeerNode
 from tocsin_node.runtime.tasks import spawn
 
-# How long a leader that stops, or is unfit, tries to find a successor.
+# How long a leader that is shutting down, or is unfit to lead, tries to find a successor.
 HANDOVER_TIMEOUT_S = 1.0
 # How long an unfit leader that found no successor waits before it tries again.
 HANDOVER_RETRY_S = 5.0
-# An automatic transfer blocks proposals, so it needs a successor at most this many entries behind.
+# Proposals wait during a transfer, so an automatic one starts only if the successor is at most this
+# many log entries behind.
 SUCCESSOR_LAG_MAX = 1_000
 SLOW_WARNING_PERIOD_S = 60.0
 
@@ -60,7 +61,7 @@ class LeaderTransfer:
     Args:
         confirm: waits, up to a timeout, until a majority has answered a new round of pings (see
             _read_index.py); returns the round's number.
-        turn: waits for the end of the engine's next pass.
+        turn: waits until the engine has next processed its pending work (`Engine._pass`).
         not_leader: builds the error that names the current leader.
         resume: called when proposals may be appended again.
     """
@@ -87,7 +88,8 @@ class LeaderTransfer:
         self._stays_unfit: tuple[str, ...] = ()
         self._slow_disk = SlowDiskDetector(core.rules.peers_ahead)
         self._next_slow_warning_s = 0.0
-        self.under_way = False  # no batch of proposals is appended while this is set
+        # True during a transfer. The leader then appends no proposals to its log.
+        self.under_way = False
 
     def close(self) -> None:
         if self._automatic is not None:
@@ -191,9 +193,10 @@ class LeaderTransfer:
             )  # fmt: skip
 
     def check_disk_speed(self, durable_index: int) -> None:
-        """Hands over if this leader's disk stays slow and a majority without it is faster.
+        """Transfers leadership if this leader's disk stays slow and enough peers are faster.
 
-        With fewer fast nodes, the election and every commit would still wait for a slow disk.
+        The faster peers must form a quorum by themselves. Otherwise the election and every commit
+        would still wait for a slow disk.
         """
         member, now_s = self._member, self._core.now()
         if not member.is_serving or self._automatic is not None:
@@ -216,8 +219,9 @@ class LeaderTransfer:
                 self._core.step_down()
                 self._core.hand_over_to(target)
                 return
-            # The transfer waits for several syncs on this slow disk: those of the entry in flight,
-            # the new term, this node's vote and the journal's watermark file.
+            # Extend the timeout, because the transfer waits for several syncs on this slow disk:
+            # one each for the entry in flight, the new term, this node's vote, and the file that
+            # records how far the journal is synced.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
             leave = self._transfer_automatically([reason], target.id, timeout)
             self._automatic = spawn(leave, "handing over leadership")

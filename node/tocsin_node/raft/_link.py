@@ -21,7 +21,7 @@ from tocsin_node.security.certs import NodeName
 GREETING_TIMEOUT_S = 5.0
 # A link with more unsent bytes than this is closed, because its peer is not reading.
 SEND_LIMIT_BYTES = 4 * _frames.FRAME_BYTES_MAX
-# Bytes read from one link before yielding to the event loop.
+# After reading this many bytes from one connection, the node yields to the event loop.
 READ_BUDGET_BYTES = 1024 * 1024
 SEND_CHUNK_BYTES = 256 * 1024
 
@@ -92,7 +92,7 @@ class LinkOwner(Protocol):
 class _Step(enum.Enum):
     """The state of a connection."""
 
-    PEEK = enum.auto()  # Waiting for the first byte, which shows if the peer uses TLS.
+    PEEK = enum.auto()  # Waiting for the first byte, which shows whether the peer uses TLS.
     HANDSHAKE = enum.auto()
     HELLO = enum.auto()
     OPEN = enum.auto()
@@ -100,7 +100,7 @@ class _Step(enum.Enum):
 
 
 class PeerLink:
-    """One TCP connection to a peer: its TLS handshake, hello, frames and send buffer.
+    """One TCP connection to a peer: its TLS handshake, identification, frames and send buffer.
 
     Args:
         expected: the peer that this node dialled; None for an incoming connection.
@@ -113,8 +113,9 @@ class PeerLink:
         self.node: PeerNode | None = None
         self.incarnation: Incarnation | None = None
         self.certified: NodeName | None = None
-        self.certificate = b""  # the peer's, in PEM
-        self.outdated = False  # the peer's CA is no longer trusted, so the link must be reopened
+        self.certificate = b""  # the peer's certificate, in PEM format
+        # Set if the peer's CA is no longer trusted. The transport then closes this link.
+        self.outdated = False
         self.confirmed = False
         self.remote = _remote(sock)
         self._transport = transport
@@ -222,7 +223,9 @@ class PeerLink:
         try:
             sock.do_handshake()
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return  # Handshake messages fit in the socket buffer, so wait only for reads.
+            # Continue when the socket is next readable. There is no need to wait until it is
+            # writable, because handshake messages always fit in the socket buffer.
+            return
         except ssl.SSLError as error:
             self._transport.refuse(self, *_tls_fault(error))
             return
@@ -243,7 +246,11 @@ class PeerLink:
         return NodeName(self._transport.hello()["cluster_id"], self.expected.id)
 
     def _read(self) -> None:
-        """Reads until the socket is empty, because data buffered by TLS would not wake the loop."""
+        """Reads and handles incoming data until none is left.
+
+        The event loop does not report data that TLS has already buffered. So if this method yields
+        after `READ_BUDGET_BYTES`, it schedules its own continuation.
+        """
         budget = READ_BUDGET_BYTES
         buffer = self._transport.buffer
         while not self.closed:
@@ -363,7 +370,8 @@ def _remote(sock: socket.socket) -> str:
         host, port = sock.getpeername()[:2]
     except OSError:
         return "unknown address:0"
-    return f"{host.removeprefix('::ffff:')}:{port}"  # IPv4 peers of a dual-stack listener
+    # A dual-stack listener reports the address of an IPv4 peer with the prefix "::ffff:".
+    return f"{host.removeprefix('::ffff:')}:{port}"
 
 
 def _tls_fault(error: ssl.SSLError) -> tuple[Refusal, str]:
