@@ -34,15 +34,16 @@ Record = Callable[[], Awaitable[object]]
 
 
 class MembershipChanges:
-    """Checks membership changes and appends them to the log. Repeating a change succeeds.
+    """Checks membership changes and appends them to the log. Each change is idempotent.
 
     `add` and `remove` return once the change is committed. They raise ChangeRefused, NotLeader or
     TransferFailed if nothing entered the log, and OutcomeUnknown otherwise.
 
     Args:
-        answer_s: how long members get to show that they are up and have the log.
-        confirm: waits, for at most this many seconds, until a majority confirms this leader.
-        turn: waits for the end of the engine's next pass.
+        answer_s: how long to wait for the voters to answer a ping and catch up, before a change is
+            refused as a risk to the quorum.
+        confirm: waits, up to a timeout, until a majority confirms that this node still leads.
+        turn: waits until the engine has next processed its pending work (`Engine._pass`).
     """
 
     def __init__(
@@ -76,15 +77,19 @@ class MembershipChanges:
         timeout: float,
         record: Record | None = None,
     ) -> None:
-        """Adds a learner. Whichever node leads promotes it when it is ready."""
+        """Adds a node as a learner. The leader makes it a voter later, once it has caught up."""
         await self._change(lambda old: _added(old, node_id, addresses), timeout, record)
 
     async def remove(self, node_id: str, *, timeout: float, record: Record | None = None) -> None:
-        """Removes a member. To remove itself, a leader hands over and raises NotLeader instead."""
+        """Removes a member.
+
+        A leader cannot remove itself. It transfers leadership and raises NotLeader instead, so that
+        the caller repeats the request on the new leader.
+        """
         await self._change(lambda old: _removed(old, node_id), timeout, record)
 
     def waiting_for(self, node_id: str) -> str:
-        """Why a learner or a rejoining member has no vote yet; empty for a member that has one."""
+        """Returns why a learner or rejoining member cannot vote yet; empty if the member can."""
         core, node = self._core, self._members[node_id]
         if node_id in self._members.committed.voters and core.has_vote(node):
             return ""
@@ -164,7 +169,7 @@ class MembershipChanges:
             raise self._not_leader()
 
     def _risk(self, old: Configuration, new: Configuration, round_: int, stored: int) -> str:
-        """Why the new voters could not commit at once; empty if they could."""
+        """Returns why the voters of `new` could not commit entries now; empty if they could."""
         missing = [
             node.id
             for node in self._members.peers
@@ -187,7 +192,7 @@ class MembershipChanges:
         return core.is_connected(node) and core.has_vote(node) and stored >= index
 
     async def _until(self, condition: Callable[[], bool], term: int, deadline: float) -> bool:
-        """Returns whether the condition holds by the deadline. Raises NotLeader if deposed."""
+        """Waits for `condition`; returns False on timeout. Raises NotLeader if deposed."""
         self._check_leads(term)
         while not condition() and self._core.now() < deadline:
             await self._turn()

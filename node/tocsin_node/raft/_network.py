@@ -17,7 +17,8 @@ from tocsin_node.security import certs
 from tocsin_node.security.certs import CertificateError, NodeName, TlsFiles
 from tocsin_node.security.settling import read_settled
 
-# A silent link is closed after this long, or after four election timeouts if that is longer.
+# A connection that receives nothing is closed after this long, or after four election timeouts if
+# that is longer.
 SILENCE_S = 4.0
 
 logger = logging.getLogger("tocsin_node.raft.engine")
@@ -25,7 +26,7 @@ logger = logging.getLogger("tocsin_node.raft.engine")
 
 @dataclass
 class Network:
-    """The network settings of one engine. `Engine` describes the fields."""
+    """The network settings of one engine. Most fields are the `Engine` arguments of that name."""
 
     name: NodeName
     members: Members

@@ -6,7 +6,7 @@ import asyncio
 import select
 from collections.abc import Callable
 
-# PySyncObj's event bits.
+# The bits of a socket event mask, with the values that PySyncObj uses.
 READ = 1
 WRITE = 2
 
@@ -71,7 +71,7 @@ class LoopPoller:
                     continue
 
     def poll(self, timeout: float) -> None:
-        """Does nothing: the loop itself waits and calls back."""
+        """Does nothing, because the asyncio loop waits for the sockets and runs the callbacks."""
 
     def read_now(self) -> None:
         """Reads every readable socket now, without yielding to the event loop.

@@ -3,8 +3,8 @@
 A pre-vote changes no state at either end. A node refuses a pre-vote if it heard from a leader
 recently, so a node that returns from a partition cannot depose the leader.
 
-An unfit node (full disk, wrong clock) waits for the others to try first. If none wins, it starts an
-election itself, because an unfit leader is better than none.
+A node that is unfit to lead (full disk, wrong clock) lets the other nodes try first. If none of
+them wins, it starts an election itself, because an unfit leader is better than none.
 """
 
 from __future__ import annotations
@@ -36,10 +36,12 @@ class PreVote:
 
     Args:
         election_timeout_s: the minimum and maximum election timeout.
-        fit: whether this node is fit to lead.
-        on_won: called when an election may start at once.
-        describe: returns extra fields for the request: this node's clock, tzdata and disk.
-        doubts: whether this node judges a candidate unfit, whatever the candidate reports.
+        fit: returns whether this node is fit to lead.
+        on_won: called when a majority has granted the pre-vote, so that the election can start.
+        describe: returns extra fields for the request: this node's wall time, its tzdata version
+            and whether its disk is low on space.
+        doubts: returns whether this node considers a candidate unfit to lead, even if the candidate
+            reports that it is fit.
     """
 
     def __init__(
@@ -76,13 +78,17 @@ class PreVote:
     def lost_leader(self) -> None:
         """Treats the election timeout as expired, because the link to the leader has closed.
 
-        A killed process closes all its links at once. If only this link failed, the others still
-        hear the leader and refuse the pre-vote.
+        If the leader was killed, all its links close at once and an election can start early. If
+        only this node's link failed, the other nodes still hear the leader and refuse the pre-vote.
         """
         self._heard_leader_at = self._core.now() - self._timeout_s[0]
 
     def may_stand(self) -> bool:
-        """Whether a due election may start now. Starts a pre-vote round if none is running."""
+        """Returns whether this node, whose election timeout has expired, may start an election.
+
+        It may once a majority has granted its pre-vote. Until then, this method starts a new round
+        of pre-vote requests whenever none is running.
+        """
         if self._members.alone:
             return True
         now = self._core.now()
@@ -121,8 +127,8 @@ class PreVote:
         self._core.forget_leader()
         self._round += 1
         self._round_term = self._core.current_term() + 1
-        # Peers refuse until their own election timeouts expire, so end this round soon and ask
-        # again. The round's length is random.
+        # Peers refuse pre-votes until their own election timeouts expire, so end this round of
+        # requests after a short random time and ask again.
         self._round_ends = now + self._timeout_s[0] * random.uniform(0.2, 0.4)  # noqa: S311
         self._granted.clear()
         index, term = self._core.last_position()
@@ -150,8 +156,9 @@ class PreVote:
         theirs, ours = (message["last_log_term"], message["last_log_index"]), (term, index)
         if theirs != ours or not self._fit():
             return theirs >= ours
-        # This node is fit and its log is equally good, so it could win itself. It therefore refuses
-        # a candidate that reports itself unfit. It also refuses one whose clock or tzdata it
-        # distrusts, but only for DOUBT_TIMEOUTS, as such a leader is better than none.
+        # This node is fit to lead and its log is as up to date as the candidate's, so it could win
+        # the election itself. It therefore refuses a candidate that reports being unfit. It also
+        # refuses a candidate whose clock or tzdata it distrusts, but only for DOUBT_TIMEOUTS
+        # election timeouts, because such a leader is better than none.
         in_time = core.now() - self._heard_leader_at < DOUBT_TIMEOUTS * self._timeout_s[1]
         return bool(message["fit"]) and not (in_time and self._doubts(node, message))

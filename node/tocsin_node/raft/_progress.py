@@ -1,4 +1,4 @@
-"""What each member is known to have stored, and the file that keeps it across restarts.
+"""Saves a record of what each member has stored, and checks a member's log against that record.
 
 Every value is a lower bound, so a stale or missing file can only let a loss of data go unnoticed.
 It can never cause a healthy node to be refused.
@@ -23,18 +23,19 @@ logger = logging.getLogger(__name__)
 
 
 def describe_loss(known: Progress, log: LogState) -> str:
-    """What a node's log lacks compared with its known progress; empty if nothing.
+    """Describes the data that a node is `known` to have stored but lacks in `log`; empty if none.
 
-    None of these conditions can result from a crash or from normal Raft operation.
+    It reports only losses that neither a crash nor normal Raft operation can cause.
     """
     if log.term < known.term:
         return f"it is in term {log.term}, but had reached term {known.term}"
-    # A later leader may remove acknowledged entries that were never committed.
+    # Acknowledged entries are required only while the node is still in the same term, because a
+    # later leader may remove those that were never committed.
     required = known.acked if log.term == known.term else 0
-    # The log must also contain the committed entries that the node had stored. The exception is a
-    # log with an entry of a later term, which shows that the cluster has already continued from
-    # this log. If committed entries were lost that way, the nodes that still have them stop with
-    # LogConflict.
+    # The log must also contain the committed entries that the node had stored. That is not checked
+    # if the log has an entry from a term after `known.term`, because a later leader has then
+    # already built on this log. If that leader lacked committed entries, the nodes that still have
+    # them stop with LogConflict.
     if log.last_term <= known.term:
         required = max(required, known.committed)
     if log.last_index < required:
@@ -50,7 +51,7 @@ class _Content(msgspec.Struct):
 
 
 class ProgressFile:
-    """`progress.json` in a data folder: a `Progress` per node id, with a checksum."""
+    """Reads and writes `progress.json`, which records what each node is known to have stored."""
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / PROGRESS_NAME
@@ -61,7 +62,7 @@ class ProgressFile:
         self._closed = False
 
     def load(self) -> dict[str, Progress]:
-        """The saved records; none if the file is missing or damaged."""
+        """Returns the saved records by node id; empty if the file is missing or damaged."""
         try:
             content = msgspec.json.decode(self.path.read_bytes(), type=_Content)
             if zlib.crc32(content.nodes) == content.crc32:

@@ -2,9 +2,10 @@
 
 One batch is in flight at a time. A batch closes at `max_batch_ops` or `max_batch_bytes`; a larger
 operation gets its own entry. After a batch of one operation, the next is appended without delay.
-After a batch of several, the next waits until as many operations are queued, or for up to 2 ms.
-During a herd (many jobs due at once) it waits longer, to make fewer and larger entries: each entry
-wakes every process, whose CPU caches are cold by then.
+After a batch of several, the next waits until the same number of operations is queued, but at most
+2 ms. During a herd (many jobs due at once) it waits longer, to make fewer and larger entries. That
+saves CPU time, because each entry wakes every process of the cluster, and each starts with cold CPU
+caches.
 """
 
 from __future__ import annotations
@@ -19,29 +20,31 @@ import msgspec
 from tocsin_node.raft.errors import OperationTooLarge, OutcomeUnknown, Overloaded, RaftError
 from tocsin_node.raft.options import RaftOptions
 
-# How long the next batch waits for more operations after a batch that had several.
+# After a batch with several operations, the next batch waits up to this long to collect more.
 HOLD_S = 0.002
-# The wait that replaces HOLD_S after a herd batch. That is a batch in which internal proposals,
-# such as fires and worker reports, add up to at least HERD_BYTES.
+# During a herd, the next batch waits HERD_HOLD_S instead of HOLD_S. A batch counts as part of a
+# herd if it has several internal proposals, such as fires and worker reports, that add up to at
+# least HERD_BYTES.
 HERD_HOLD_S = 0.016
 HERD_BYTES = 12 * 1024
-# After a herd batch is applied, its proposers get their results this many event loop iterations
-# later. They then keep the loop busy, and the delay lets an API request that arrived during the
-# apply be read first.
+# During a herd, callers get the results of their proposals this many event loop iterations after
+# the batch is applied. Those callers keep the loop busy once they resume, so the delay lets the
+# node first read any API request that arrived while it applied the batch.
 ANSWER_DELAY_TURNS = 5
-# gRPC needs about six event loop iterations to accept a call, so calls queue up when iterations are
-# slow. After a herd batch, results and the next batch are therefore held back for as long as a new
-# API call arrives in every interval of this length.
+# gRPC needs about six event loop iterations to accept a call, so API calls queue up when a herd
+# makes iterations slow. The leader therefore pauses after each batch of a herd: it returns no
+# results and appends no new batch until no API call has arrived for this long.
 CALL_GAP_S = 0.003
-# The limit on that pause for API calls. It is about the time that processing one entry takes.
+# During a herd, the leader pauses for at most this long after a batch to accept API calls.
+# Processing one log entry of a herd takes about as long.
 CALL_PAUSE_S = 0.030
 
 
 class Proposal(msgspec.Struct, eq=False):
-    """One call of propose_many; it may be spread over several entries, applied in order."""
+    """One call of `propose` or `propose_many`. Its commands may span several log entries."""
 
     future: asyncio.Future[list[object]]
-    reserved: bool = False  # internal work, which may use the reserved queue capacity
+    reserved: bool = False  # True for internal work, which may use the reserved queue capacity
     results: list[object] = []  # msgspec gives each instance its own list
     units_left: int = 0
     logged: bool = False
@@ -54,7 +57,8 @@ class Proposal(msgspec.Struct, eq=False):
         if self.future.done():
             return
         if not self.units_left:
-            self.answer()  # The proposal was applied in time; only its answer was delayed.
+            # The proposal was applied in time; only the delivery of its results was delayed.
+            self.answer()
             return
         if self.logged:
             error: RaftError = OutcomeUnknown(f"appended, but not committed within {timeout:g} s")
@@ -73,7 +77,7 @@ class Unit(msgspec.Struct, eq=False):
 
 @dataclass(slots=True)
 class Batch:
-    """The log entry in flight, and the proposals that wait for it."""
+    """A log entry that this leader has appended but not applied yet, and the proposals in it."""
 
     index: int
     term: int
@@ -86,11 +90,11 @@ class Batch:
 
 
 class Proposals:
-    """This node's queue of proposals, and the batch in flight.
+    """This node's queue of proposals, and the one batch that is appended but not applied yet.
 
     Args:
         loop: the running event loop, cached because looking it up costs a system call.
-        kick: schedules a pass of the engine.
+        kick: wakes the engine, which appends the next batch if one is ready.
     """
 
     def __init__(
@@ -110,14 +114,16 @@ class Proposals:
         self._hold_timer: asyncio.TimerHandle | None = None
         self._pending_ops = 0
         self._pending_bytes = 0
-        self._settled: deque[Proposal] = deque()  # applied, but not answered yet
+        # Proposals that have been applied, but whose callers have not received the results yet.
+        self._settled: deque[Proposal] = deque()
         self._pause_timer: asyncio.TimerHandle | None = None
-        self.call_arrived = False  # whether an API call arrived since the last check
+        # Set by the engine when an API call arrives, and cleared by `_pause`.
+        self.call_arrived = False
 
     def submit(
         self, commands: Sequence[bytes], size: int, *, term: int, reserved: bool
     ) -> Proposal:
-        """Queues commands. The caller must call `forget` when it stops waiting for them.
+        """Queues commands. The caller must call `forget` afterwards, to free their capacity.
 
         Raises:
             OperationTooLarge, Overloaded: nothing was queued.
@@ -230,7 +236,8 @@ class Proposals:
             proposal.units_left -= 1
             if proposal.units_left == 0:
                 self._settled.append(proposal)
-        if self._hold_timer is not None:  # The batch was appended before its timer fired.
+        # The timer that delayed this batch is still pending if the batch was appended early.
+        if self._hold_timer is not None:
             self._hold_timer.cancel()
             self._hold_timer = None
         self._last_batch_ops = batch.ops
@@ -243,7 +250,7 @@ class Proposals:
         self._hold_until = self._loop.time() + hold_s if batch.ops > 1 else 0.0
 
     def _pause(self, until: float) -> None:
-        """Delays the proposers' results and the next batch while API calls keep arriving."""
+        """Delays results and the next batch while API calls keep arriving, up to time `until`."""
         now = self._loop.time()
         if self.call_arrived and now < until:
             self.call_arrived = False
@@ -254,7 +261,7 @@ class Proposals:
             self._kick()
 
     def _answer(self, turns: int) -> None:
-        """Answers all applied proposals after `turns` iterations of the event loop."""
+        """Delivers the results of all applied proposals after `turns` event loop iterations."""
         if turns:
             self._loop.call_soon(self._answer, turns - 1)
             return
@@ -264,7 +271,7 @@ class Proposals:
     def fail_lost(self, term: int | None, not_leader: Callable[[], RaftError]) -> None:
         """Fails the proposals that were made in a term in which this node no longer leads.
 
-        `term` is the term in which it leads now, or None if it is not the leader.
+        `term` is the term in which this node leads now, or None if it is not the leader.
         """
         batch = self.in_flight
         if batch is not None and batch.term != term:

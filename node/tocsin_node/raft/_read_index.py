@@ -1,9 +1,9 @@
-"""Leadership rounds (Raft's ReadIndex): a leader confirms that it still leads, without a write.
+"""Lets a leader confirm that it still leads, without writing to the log (Raft's ReadIndex).
 
-A round is a ping to every peer. If a majority, including this node, answers in the leader's term,
-no later leader existed when the round began. Callers that are waiting when a round begins share it,
-and later callers wait for the next, so one round is in flight at a time. An unanswered round is
-repeated, because its pings may have been lost.
+In each leadership round, the leader pings every peer. If a majority, including this node, answers
+in the leader's term, no later leader existed when the round began. Callers that are waiting when a
+round begins share it, and later callers wait for the next, so one round is in flight at a time. An
+unanswered round is repeated, because its pings may have been lost.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class Core(Protocol):
 
 
 class Rounds:
-    """Starts leadership rounds on a leader, and answers them on a follower.
+    """Sends the rounds of pings that confirm a leader, and answers such pings on a follower.
 
     Args:
         repeat_s: how long to wait for a majority before starting another round.
-        fit: whether this node is fit to lead; sent with each answer.
-        has_vote: whether the answer of a peer counts.
+        fit: returns whether this node is fit to lead, which is sent with each answer.
+        has_vote: returns whether a peer's answer counts towards the majority.
     """
 
     def __init__(
@@ -58,24 +58,27 @@ class Rounds:
 
     @property
     def begun(self) -> int:
-        """The number of the most recently started round."""
+        """The number of the latest round of pings that this leader has started."""
         return self._begun
 
     def join(self, future: asyncio.Future[int]) -> None:
-        """Resolves the future with a round number once a round begun after this call succeeds."""
+        """Resolves `future` once a majority answers a round of pings begun after this call.
+
+        The future's result is the number of that round.
+        """
         self._term = self._core.current_term()
         self._waiting.append((self._begun + 1, future))
 
     def answered(self, node: Any, round_: int) -> bool:
-        """Whether a peer has answered this round or a later one."""
+        """Whether a peer has answered the ping of round `round_` or of a later round."""
         return self._answered.get(node.id, 0) >= round_
 
     def is_fit(self, node: Any) -> bool:
-        """Whether a peer called itself fit when it last answered."""
+        """Whether a peer reported being fit to lead in its latest answer to a ping."""
         return self._is_fit.get(node.id, False)
 
     def pump(self) -> None:
-        """Starts a round if callers are waiting and the previous round is confirmed or overdue."""
+        """Pings all peers if callers are waiting and the last round is confirmed or overdue."""
         while self._waiting and self._waiting[-1][1].done():
             self._waiting.pop()
         if not self._waiting or not self._core.is_leader():
@@ -92,7 +95,7 @@ class Rounds:
     def fail_lost(self, term: int | None, error: Callable[[], Exception]) -> None:
         """Fails the callers that began waiting in a term in which this node no longer leads.
 
-        `term` is the term in which it leads now, or None if it is not the leader.
+        `term` is the term in which this node leads now, or None if it is not the leader.
         """
         while self._waiting and term != self._term:
             _, future = self._waiting.popleft()

@@ -1,10 +1,11 @@
 """Readmits a node that lost its disk, under its old id and with an empty data folder.
 
-The node has forgotten entries that it acknowledged and votes that it cast. Until that is harmless,
-it receives the log but does not campaign or vote, and its acks do not count. The leader restores
-its vote when all of these hold (see docs/internals/raft.md):
+The node has forgotten entries that it acknowledged and votes that it cast. It therefore receives
+the log at first, but does not campaign or vote, and its acks do not count. The leader restores its
+vote when all of these hold (see docs/internals/raft.md):
 
-- The node has linked to every other member, so no earlier process with its id is still linked.
+- The node has connected to every other member, so no earlier process with its id is still connected
+  to any of them.
 - In a later round of pings (_read_index.py), every other member has answered in the leader's term,
   and those with a vote form a majority without the node. So no later leader exists, and no
   candidate still holds a vote that the node cast and forgot.
@@ -14,8 +15,9 @@ its vote when all of these hold (see docs/internals/raft.md):
 A new member is admitted in the same way. "Every member" refers to one committed configuration, and
 the steps start again when that changes.
 
-The node then records a vote for this leader in this term, and announces on the existing links that
-it can vote again. It does not reconnect, because a closed link looks like a failed node.
+Once admitted, the node records a vote for the leader in the current term, and announces on its
+existing connections that it can vote again. It does not reconnect to announce that, because its
+peers would take a closed connection for a failure.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ from typing import Any, Protocol
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
-# Interval for repeating the ready message, or a round that not all members have answered.
+# How often a rejoining node repeats its `rejoin_ready` message, and how often the leader repeats a
+# round of pings that some member has not answered.
 RETRY_S = 0.25
 
 logger = logging.getLogger(__name__)
@@ -65,14 +68,14 @@ class _Admission:
     term: int
     round: int
     asked_at: float
-    target: int | None = None  # log index that the node must hold
+    target: int | None = None  # the log index that the node must store before it may vote
 
 
 class Rejoin:
-    """Both sides of rejoining: the rejoining node's and the leader's.
+    """Restores the vote of a node that lost its data. It runs on that node and on the leader.
 
     Args:
-        rejoining: whether this node has no vote.
+        rejoining: whether this node itself is rejoining, and so cannot vote yet.
         durable_index: returns the last log index that is durable on this node.
         on_admitted: called once when this node regains its vote. It must record that durably before
             it returns.
@@ -102,7 +105,7 @@ class Rejoin:
         self._ready_sent_at = 0.0
 
     def has_vote(self, node: Any) -> bool:
-        """Whether a peer's acks and votes count: True unless its hello said it is rejoining."""
+        """Whether a peer's acks and votes count, which they do unless the peer is rejoining."""
         return node.id not in self._match
 
     def match_index(self, node: Any) -> int | None:
@@ -116,7 +119,7 @@ class Rejoin:
         return index if term == self._core.current_term() else 0
 
     def is_ready(self, node: Any) -> bool:
-        """Whether a peer without a vote has reported a link to every member."""
+        """Whether a rejoining peer has reported that it is connected to every member."""
         return node.id in self._ready
 
     def _restart_admissions(self) -> None:
@@ -124,11 +127,11 @@ class Rejoin:
         self._admissions.clear()
 
     def _is_settled(self, index: int) -> bool:
-        """Whether the configuration at this index is both in force and committed."""
+        """Whether the member list at this log index is the current one and is committed."""
         return index == self._members.configuration.index == self._members.committed.index
 
     def linked(self, node: Any, *, rejoining: bool) -> None:
-        """Resets what is known about a peer, given whether it reports that it is rejoining."""
+        """Forgets a peer's progress towards readmission, and records whether it is rejoining."""
         self._admissions.pop(node.id, None)
         self._match.pop(node.id, None)
         self._ready.discard(node.id)
@@ -142,7 +145,7 @@ class Rejoin:
         self._match[node.id] = (self._core.current_term(), max(known, index))
 
     def pump(self) -> None:
-        """Does the periodic work of rejoining. The engine calls it in each pass.
+        """Does the periodic work of rejoining. Call it often.
 
         A rejoining node asks the leader for its vote back, and a leader takes the next step in
         readmitting each rejoining peer.
@@ -177,7 +180,8 @@ class Rejoin:
             return
         admission = self._admissions.get(node.id)
         if admission is None or admission.term != core.current_term():
-            # Only a round that begins after this point counts.
+            # Start a new round of pings. Only answers to pings sent after the node reported that it
+            # is connected to every member allow it to be readmitted.
             admission = _Admission(core.current_term(), self._rounds.begun + 1, core.now())
             self._admissions[node.id] = admission
             self._ask()
@@ -203,7 +207,7 @@ class Rejoin:
         return voters >= self._members.quorum
 
     def handle_admit(self, node: Any, message: Message) -> None:
-        """Restores this node's vote, if the current leader allows it and the log is durable."""
+        """Restores this node's vote when the leader admits it and the required entry is durable."""
         core = self._core
         if (
             not self.rejoining
@@ -212,8 +216,9 @@ class Rejoin:
             or self._durable_index() < message["index"]
         ):
             return
-        # This node may have voted in this term and forgotten it. The leader has already won the
-        # term, so recording a vote for it is safe and prevents a second vote.
+        # This node may have voted in this term before it lost its data. Recording a vote for the
+        # leader prevents a second vote for another node, and is safe because the leader has already
+        # won the term.
         core.vote_for(node)
         self.rejoining = False
         logger.warning("this node has caught up to entry %d and can vote again", message["index"])

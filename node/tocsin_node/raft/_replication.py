@@ -23,7 +23,7 @@ class _Follower:
 
 
 def lost_data(node_id: str, loss: str) -> str:
-    """The fault message for a node that has lost data and must rejoin."""
+    """Returns the status text for a node that has lost data, with advice on how to rejoin."""
     return f"its data folder is an older copy or has lost data ({loss}); {recovery_advice(node_id)}"
 
 
@@ -53,7 +53,7 @@ class ReplicationMonitor:
             follower.rejects_acked = True
 
     def fault(self, node_id: str, last_index: int, now: float) -> str:
-        """Why a connected follower is stuck; empty if it is not."""
+        """Returns why a connected follower is not storing the log; empty if it is storing it."""
         follower = self._follower(node_id)
         if follower.rejects_acked:
             return lost_data(node_id, f"it acknowledged entry {follower.acked} and now lacks it")

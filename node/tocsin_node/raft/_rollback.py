@@ -1,10 +1,10 @@
-"""Detects a data folder that went back in time: a restored copy, or a shortened journal.
+"""Detects a data folder that was replaced by an older copy, or whose journal was shortened.
 
 Raft assumes that a node never forgets a term, a vote or an entry that it acknowledged. Each node
-therefore records the progress of its peers. When two nodes connect, each hello carries the state
-of the sender's log and the sender's record of the receiver's progress. Both ends then make the same
-comparison: the node that lost data stops, and the other one closes the link. See
-docs/internals/raft.md.
+therefore records the progress of its peers: what each is known to have stored. When two nodes
+connect, the first message in each direction (the hello) carries the state of the sender's log and
+the sender's record of the receiver's progress. Both ends then make the same comparison: the node
+that lost data stops, and the other one closes the link. See docs/internals/raft.md.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from tocsin_node.raft.storage.journal import Journal
 
 
 class RollbackGuard:
-    """One node's records of its own progress and that of its peers.
+    """Records what this node and each peer have stored, to detect a node that has lost data.
 
     Attributes:
         refused: what each refused peer has lost, by node id, until it is accepted again.
 
     Raises:
-        WrongDataDir: the journal is behind this node's saved progress.
+        WrongDataDir: the journal lacks data that this node is recorded to have stored.
     """
 
     def __init__(self, node_id: str, folder: DataDir, journal: Journal) -> None:
@@ -44,22 +44,23 @@ class RollbackGuard:
         return self._records[self._id].committed
 
     def hello_fields(self, peer_id: str) -> Message:
-        """The fields to add to the hello for a peer."""
+        """Returns extra fields for the hello: this node's log state, and its record of the peer."""
         fields: Message = {"log": self._log_state(), "stored": self.committed}
         if peer_id in self._records:
             fields["expects"] = self._records[peer_id]
         return fields
 
     def check_hello(self, peer: PeerNode, hello: Message) -> str:
-        """Returns what the peer has lost; empty if it may connect.
+        """Returns a description of any data that a connecting peer has lost; empty if none.
 
         Raises:
-            WrongDataDir: this node has lost data. Its next start is refused too.
+            WrongDataDir: the peer's record shows that this node has lost data. The node's next
+                start is refused too.
         """
         if "expects" in hello:
             self._check_own(hello["expects"], peer)
         known = self._record(peer.id, hello["folder"], rejoining=hello.get("rejoining", False))
-        log: LogState | None = hello.get("log")  # Release 0.1.0 does not send it.
+        log: LogState | None = hello.get("log")  # Release 0.1.0 does not send this field.
         if log is not None:
             if loss := describe_loss(known, log):
                 self.refused[peer.id] = loss
@@ -70,7 +71,7 @@ class RollbackGuard:
         return ""
 
     def observe(self, peer: PeerNode, message: Message) -> None:
-        """Records what a message proves about its sender's disk."""
+        """Records the term, vote or entries that a message proves its sender has stored."""
         known = self._records.get(peer.id)
         if known is None:
             return
@@ -81,7 +82,8 @@ class RollbackGuard:
                 self._commit_acked(known)
         elif kind == "append_entries":
             _reach_term(known, message["term"])
-            # A leader commits an entry of its own term only after storing it.
+            # A leader commits an entry of its own term only after storing it, so if the entry at
+            # the commit index is from this term, the sender has stored the log up to there.
             if self._journal.term_at(message["commit_index"]) == message["term"]:
                 known.committed = max(known.committed, message["commit_index"])
         elif kind in ("request_vote", "response_vote"):
@@ -92,7 +94,7 @@ class RollbackGuard:
             known.committed = max(known.committed, message["stored"])
 
     def note_commit(self, commit_index: int) -> None:
-        """Updates the records from this node's commit index."""
+        """Records which committed entries each node has stored, given this node's commit index."""
         own = self._records[self._id]
         index = min(commit_index, self._journal.durable_index)
         if index > own.committed:
@@ -117,14 +119,16 @@ class RollbackGuard:
 
     def _record(self, node_id: str, folder: str, *, rejoining: bool) -> Progress:
         known = self._records.get(node_id)
-        # A rejoining node's record is reset: its acks never counted, so it may lose those entries.
+        # Start a new record for a new folder or a rejoining node. A rejoining node's acks never
+        # counted towards a commit, so it does no harm if the node has lost those entries.
         if known is None or known.folder != folder or rejoining:
             known = self._records[node_id] = Progress(folder)
         return known
 
     def _commit_acked(self, known: Progress) -> None:
-        # A peer that acknowledged entries which are committed here has stored committed entries.
-        # That holds only in the term of the ack, as a later leader may have replaced them.
+        # The peer has stored committed entries up to the lower of its last ack and this node's
+        # commit index. That holds only in the term of the ack, because a later leader may have
+        # replaced the acknowledged entries.
         if known.term == self._journal.getCurrentTerm():
             known.committed = max(known.committed, min(known.acked, self.committed))
 
@@ -151,7 +155,7 @@ class RollbackGuard:
 
 
 def _reach_term(known: Progress, term: int) -> bool:
-    """Advances a record to a term; returns False if it is already past it."""
+    """Advances a node's record to `term`. Returns False if the record has a higher term."""
     if term > known.term:
         known.term, known.voted, known.acked = term, False, 0
     return term == known.term

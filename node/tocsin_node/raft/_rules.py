@@ -4,8 +4,8 @@ PySyncObj alone can lose acknowledged entries in three ways. These rules prevent
 
 - A follower delays ("holds") a successful ack until its entries are durable. PySyncObj assumes that
   the leader's own copy is durable, so a leader sets aside ("parks") a follower's ack until it has
-  synced those entries itself. While an ack is delayed, a copy that acknowledges nothing takes its
-  place, so that a node with a slow disk does not look dead.
+  synced those entries itself. While an ack is delayed, a copy that acknowledges no entries is
+  passed on instead, so that the leader does not take the follower for dead because a disk is slow.
 - Acks carry their term, and an ack from another term is ignored, because the follower may have
   truncated the entry since.
 - A follower never truncates entries that match the leader's. Otherwise a duplicated or reordered
@@ -42,11 +42,12 @@ class Core(Protocol):
 
 
 class MessageRules:
-    """Filters the incoming and outgoing messages of one Raft core.
+    """Filters the messages that PySyncObj receives and sends, so that no acked entry is lost.
 
     Args:
-        on_progress: called after each message that leaves the core something to do.
-        committed_at_start: the highest index known to be committed before this start.
+        on_progress: called after each message that may have given PySyncObj work to do.
+        committed_at_start: the highest index that was known to be committed before the node last
+            started.
     """
 
     def __init__(
@@ -72,7 +73,10 @@ class MessageRules:
         self._voters: set[Any] = set()
 
     def outgoing(self, node: Any, message: Message) -> bool:
-        """Adds the term to an outgoing ack. Returns False if the ack is held for a sync."""
+        """Returns whether a message may be sent now, and adds the current term to an ack.
+
+        An ack for entries that are not durable yet is kept back, and `release` sends it later.
+        """
         if message["type"] != "next_node_idx":
             return True
         message.setdefault("term", self._core.current_term())
@@ -87,8 +91,8 @@ class MessageRules:
     def release(self) -> None:
         """Handles the acks that were waiting for a journal sync. Call it after each sync.
 
-        For entries that are now durable here, it sends this node's held acks and counts the parked
-        acks of peers.
+        For the entries that are now durable on this node, a follower sends its delayed acks, and a
+        leader counts the followers' acks that it had set aside.
         """
         term = self._core.current_term()
         while self._held and (
@@ -104,11 +108,11 @@ class MessageRules:
                 self._ack(node, parked, deliver)
 
     def forget(self, node: Any) -> None:
-        """Drops the uncounted ack of a peer that has lost its data or left the group."""
+        """Drops any ack that was set aside for a peer that has lost its data or left the group."""
         self._parked.pop(node, None)
 
     def peers_ahead(self, index: int) -> list[str]:
-        """Ids of the peers that have acknowledged an entry which is not durable here yet."""
+        """Returns the ids of peers that acknowledged entry `index` before this leader synced it."""
         term = self._core.current_term()
         return [
             node.id
@@ -120,14 +124,16 @@ class MessageRules:
         return bool(ack["next_node_idx"] - 1 <= self._journal.durable_index)
 
     def incoming(self, node: Any, message: Message, deliver: Deliver) -> None:
-        """Passes a peer's message to the core, possibly adjusted, or drops it."""
+        """Passes a peer's message to PySyncObj through `deliver`, possibly changed, or drops it."""
         kind = message.get("type")
         if kind == "append_entries" and "prevLogIdx" in message:
             self._append(node, message, deliver)
         elif kind == "next_node_idx":
             self._ack(node, message, deliver)
             if not self._core.can_advance():
-                return  # Nothing to commit or send, as for most acks, so skip the engine pass.
+                # Like most acks, this one leaves nothing to commit or send, so do not wake the
+                # engine.
+                return
         elif kind == "response_vote":
             self._vote(node, message, deliver)
         elif kind in ("request_vote", "timeout_now"):
@@ -135,7 +141,8 @@ class MessageRules:
         elif kind == "stale_term":
             self.adopt_term(node, message["term"], deliver)
         else:
-            # Forwarded commands and chunked entries never come from our own nodes.
+            # PySyncObj's other messages, such as forwarded commands and entries split into chunks,
+            # are never sent by Tocsin nodes.
             logger.warning("node %s sent an unexpected message of type %r; dropped", node, kind)
             return
         self._on_progress()
@@ -151,7 +158,9 @@ class MessageRules:
                 self.check_leader_entry(node, matched, message["prevLogTerm"])
             if message["entries"]:
                 self.check_leader_entry(node, *message["entries"][-1][1:])
-            deliver(node, message)  # The core rejects it and replies with the index to retry.
+            # The logs do not match, so PySyncObj rejects the message and replies with the index
+            # from which the leader should resend.
+            deliver(node, message)
             return
         entries = message["entries"]
         held = 0
@@ -161,9 +170,9 @@ class MessageRules:
             matched = index
             held += 1
         if held == len(entries) and self._journal.last_index > matched:
-            # The entries are all duplicates, and our log is longer. Deliver a heartbeat without a
-            # log position, so that the core truncates nothing. Entries after `matched` are not
-            # verified, so the commit index stops there.
+            # This node already has all of the message's entries, and more after them. Deliver a
+            # heartbeat without a log position instead, so that PySyncObj truncates nothing. The
+            # entries after `matched` may differ from the leader's, so do not commit past it.
             commit_index = min(message["commit_index"], matched)
             heartbeat = {"type": "append_entries", "term": message["term"]}
             deliver(node, heartbeat | {"commit_index": commit_index})
@@ -186,8 +195,9 @@ class MessageRules:
         own = journal.term_at(max(index, journal.first_index))
         if index > committed or own is None:
             return
-        # If the entry is compacted here, `own` is the term of a later entry: the log's first. Terms
-        # never decrease along a log, so only a higher term is then a conflict.
+        # If this node has compacted the entry at `index`, `own` is the term of a later entry, the
+        # first in its log. Terms never decrease along a log, so in that case only a leader's term
+        # above `own` is a conflict.
         if term > own if index < journal.first_index else term != own:
             raise LogConflict(
                 f"entry {index} (term {term}) of leader {leader} conflicts with this node's log,"
@@ -208,8 +218,9 @@ class MessageRules:
                 self._parked[node] = (message, deliver)
             message = message | {"success": False, "reset": False}
         if message["reset"]:
-            # Use the lowest index rejected so far. The follower also rejects the later messages
-            # that were in flight, and those rejections must not raise the next index.
+            # The follower has rejected entries. Resend from the lowest index that it has asked for
+            # so far: it also rejects the later messages that were in flight, and those rejections
+            # must not raise its next index.
             term, lowest = self._refused.get(node, (0, 0))
             if term == message["term"]:
                 message = message | {"next_node_idx": min(lowest, message["next_node_idx"])}
@@ -222,8 +233,9 @@ class MessageRules:
             # PySyncObj has just moved the peer's next index back to the acknowledged position.
             # Restore it, or the entries in flight would be sent again.
             self._core.keep_next_index(node, sent_up_to)
-        # A late rejection must not move the next index below the match index. If those entries were
-        # compacted, the leader would offer the peer a snapshot forever.
+        # A delayed rejection must not move the peer's next index back to entries that it has
+        # already acknowledged. If those entries were compacted, the leader would offer the peer a
+        # snapshot forever.
         self._core.keep_next_index(node, (self._core.match_index(node) or 0) + 1)
 
     def _vote(self, node: Any, message: Message, deliver: Deliver) -> None:
@@ -236,8 +248,9 @@ class MessageRules:
             deliver(node, message)
 
     def adopt_term(self, node: Any, term: int, deliver: Deliver) -> None:
-        """Advances the core to a peer's newer term, as a follower with no known leader."""
+        """Advances this node to a peer's newer term, as a follower with no known leader."""
         if term > self._core.current_term():
-            # Fake a vote request that cannot be granted, so that the core only adopts the term.
+            # Deliver a fake vote request that cannot be granted, so that PySyncObj adopts its term
+            # and does nothing else.
             nothing = {"last_log_index": -1, "last_log_term": -1}
             deliver(node, {"type": "request_vote", "term": term} | nothing)

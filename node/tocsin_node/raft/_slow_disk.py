@@ -1,7 +1,8 @@
 """Detects a leader whose disk is much slower than its followers' disks.
 
 A leader sends an entry and syncs it at the same time, and a follower acknowledges it after its own
-sync. Timing both compares the disks on the same work, network included, with no extra message.
+sync. The leader times its own sync and each follower's ack of the same entry, and so compares the
+disks without extra messages. A follower's time includes the network.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class Slowness:
     Attributes:
         sync_s: how long the leader's latest sync took, or has taken so far.
         faster: the peers that were at least `FASTER_FACTOR` times as fast in each recent sync.
-        stuck: the sync has not returned yet, so a leadership transfer could not finish either.
+        stuck: whether the sync is still unfinished after `STUCK_S`. A normal leadership transfer
+            needs the disk too, and so could not finish either.
     """
 
     sync_s: float
@@ -44,10 +46,11 @@ class _Sample:
 
 
 class SlowDiskDetector:
-    """Measures how long the leader and its peers take to sync a sampled entry, one at a time.
+    """Measures how long the leader and its peers take to sync an entry, for one entry at a time.
 
     Args:
-        peers_holding: ids of the peers that have acknowledged an entry not yet durable here.
+        peers_holding: returns the ids of the peers that have acknowledged the entry at a given
+            index, which the leader has not synced yet.
     """
 
     def __init__(self, peers_holding: Callable[[int], Sequence[str]]) -> None:
@@ -62,7 +65,7 @@ class SlowDiskDetector:
         self._faster.clear()
 
     def observe(self, now_s: float, *, last_index: int, durable_index: int) -> Slowness | None:
-        """Returns a result if slowness is sustained or a sync is stuck. Call it often."""
+        """Returns the evidence if the disk stays slow or is stuck, else None. Call it often."""
         if self._sample is None:
             if last_index == self._sampled_index:
                 return None

@@ -2,14 +2,14 @@
 
 A checkpoint (a periodic snapshot) is due after a set number of log entries or bytes. That depends
 only on the log, so members with the same options take checkpoints after the same entries. They
-exchange a digest of the state at each checkpoint, and a member that disagrees with a majority
-stops. A running hash of the entries would not do: Raft already keeps logs equal, and it is the
-resulting state that can diverge. The digest is a by-product of encoding the snapshot.
+exchange a digest (a hash) of the state at each checkpoint, and a member that disagrees with a
+majority stops. The state is hashed and not the entries, because Raft already keeps the logs equal
+and only the resulting state can diverge. The digest is a by-product of encoding the snapshot.
 
 A follower that needs compacted entries is sent the newest snapshot file, with a few chunks in
-flight. Neither end holds the file in memory. The follower verifies it. If the follower asks for the
-whole file again, the leader verifies its own copy. A damaged, missing or unreadable file is
-replaced with a snapshot of the current state.
+flight. Neither end holds the file in memory. The follower verifies the file. If it rejects the file
+and asks for all of it again, the leader verifies its own copy. A damaged, missing or unreadable
+file is replaced with a snapshot of the current state.
 """
 
 from __future__ import annotations
@@ -47,14 +47,17 @@ from tocsin_node.runtime.tasks import spawn
 
 CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * CHUNK_BYTES
-# After this long without progress, a transfer resumes from the last acknowledged offset.
+# If a follower acknowledges no new snapshot data for this long, the leader resends from the last
+# acknowledged offset.
 RESEND_S = 2.0
 # The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for SLEEP_FACTOR times as
 # long. That leaves the GIL to the event loop, and leaves CPU for other nodes on the same machine,
 # which take their snapshots at the same time.
 WORK_S = 0.0005
 SLEEP_FACTOR = 3
-SLEEP_FACTOR_URGENT = 1  # while a backup, a follower or the next checkpoint is waiting
+# This replaces SLEEP_FACTOR while a backup, a follower or the next periodic snapshot is waiting for
+# the snapshot thread.
+SLEEP_FACTOR_URGENT = 1
 SLEEP_MAX_S = 0.2
 # While the process's other threads are busy, the snapshot thread takes extra sleeps of SLEEP_MAX_S,
 # up to this many per snapshot (30 seconds in all). Most herds end within that time. The delay is
@@ -63,10 +66,12 @@ BUSY_SLEEPS_MAX = 150
 BUSY_SHARE = 0.15  # the share of one core above which the other threads count as busy
 # A node that has more committed entries than this to apply postpones encoding a snapshot.
 BEHIND_MAX = 100
-# A node whose snapshot files fail this often within this time is unfit to lead.
+# A node is unfit to lead if it finds a snapshot file damaged, or cannot write its replacement,
+# FAULTS_MAX times within FAULTS_WINDOW_S.
 FAULTS_MAX = 3
 FAULTS_WINDOW_S = 300.0
-_COMPARED_KEPT = 4  # checkpoints whose digests are remembered
+# The members' state hashes are remembered for this many of the latest snapshots.
+_COMPARED_KEPT = 4
 
 logger = logging.getLogger(__name__)
 
@@ -127,7 +132,8 @@ class Snapshots:
         self._id = node_id
         self._members = members
         self._configurations = configurations
-        self._configuration: Configuration | None = None  # the members as of the current checkpoint
+        # The member list to store in the snapshot that is being taken.
+        self._configuration: Configuration | None = None
         self._store = store
         self._kept = kept
         self._journal = journal
@@ -149,15 +155,19 @@ class Snapshots:
             checkpoint_index=kept[0].at if kept else journal.first_index,
         )
         self._busy = False
-        self._overdue = False  # a follower or the next checkpoint is waiting for a snapshot
-        self._failed_at: float | None = None  # when a snapshot could not be written or opened
+        # True if a follower needs the snapshot in progress, or the next one is already due.
+        self._overdue = False
+        # When a snapshot file last failed to be written or read. Sending then pauses briefly.
+        self._failed_at: float | None = None
         self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
         self._verifying = False
-        self._replacing = False  # a damaged snapshot's file is kept until a new one is written
+        # True while a damaged snapshot is being replaced. Its file is deleted only afterwards.
+        self._replacing = False
         self._thread_tasks = 0  # tasks running or queued in the snapshot thread
         # Copies of the state that are in progress, each with the future that receives it.
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()
-        self._postponed: tuple[Base, Captured] | None = None  # to write after catching up
+        # A copy of the state that is written once this node has applied most of its backlog.
+        self._postponed: tuple[Base, Captured] | None = None
         self._transfers: dict[Any, _Transfer] = {}
         self._incoming: Incoming | None = None
         self._incoming_base: Base | None = None
@@ -178,7 +188,7 @@ class Snapshots:
     # Checkpoints.
 
     def after_entry(self, index: int, term: int, size_bytes: int) -> None:
-        """Takes a checkpoint if one is due after this entry, which has just been applied."""
+        """Takes a periodic snapshot if one is due after this entry, which was just applied."""
         self._entries += 1
         self._bytes += size_bytes
         if self._entries >= self._every_entries or self._bytes >= self._every_bytes:
@@ -189,10 +199,10 @@ class Snapshots:
     def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
         if self._postponed is not None:
-            self._write()  # A whole checkpoint interval has passed, so stop postponing it.
+            self._write()  # The next snapshot is already due, so write the postponed one now.
         self._overdue = self._busy
         if self._busy:
-            return  # A snapshot is still being written, so skip this checkpoint.
+            return  # The previous snapshot is still being written, so skip this one.
         self._start(index, term)
 
     def _start_now(self) -> None:
@@ -208,7 +218,8 @@ class Snapshots:
     def _capture(self) -> asyncio.Future[Captured]:
         """Starts copying the state. The future is done when the copy is complete.
 
-        Each engine pass copies one part, and no log entry is applied until the last part is done.
+        Each call of `advance` copies one part, and no log entry is applied until the last part is
+        done.
         """
         future: asyncio.Future[Captured] = asyncio.get_running_loop().create_future()
         self._copies.append((self._hooks.capture(), future))
@@ -217,14 +228,15 @@ class Snapshots:
 
     @property
     def copying(self) -> bool:
-        """Whether the state must stay as it is, because it is being copied."""
+        """Whether the state is being copied. No log entry may be applied meanwhile."""
         return bool(self._copies)
 
     def advance(self) -> None:
         """Copies the next part of the state, and writes a postponed snapshot after catching up.
 
-        A node that is behind postpones writing. Otherwise, after a cluster restart, every node
-        would spend time on a snapshot before any of them could serve.
+        A node with many committed entries still to apply postpones writing a snapshot. Otherwise,
+        after a cluster restart, every node would spend time on a snapshot before any of them could
+        serve.
         """
         if self._postponed is not None and not self._is_behind():
             self._write()
@@ -258,7 +270,8 @@ class Snapshots:
         try:
             snapshot: Snapshot = future.result()
         except OSError as error:
-            # Nothing is lost: the journal is complete, and the next checkpoint tries again.
+            # Nothing is lost: the journal still has every entry, and another snapshot is taken when
+            # the next one is due.
             logger.error("%s: a snapshot could not be written: %s", self._id, error)
             self._failed_at = self._core.now()
             if self._replacing:
@@ -293,7 +306,7 @@ class Snapshots:
         self._in_thread(remove).add_done_callback(partial(self._guard, _result))
 
     async def backup(self, path: Path) -> Snapshot:
-        """Writes the current state to a backup file. Checkpoints continue meanwhile."""
+        """Writes the current state to a backup file. Periodic snapshots continue meanwhile."""
         index = self._core.applied_index()
         term = self._journal.term_at(index)
         if term is None:
@@ -322,8 +335,8 @@ class Snapshots:
     def _may_slow_down(self) -> bool:
         """Whether the snapshot thread may slow down, because nothing is waiting for it.
 
-        It may not once a follower or the next checkpoint is waiting. A delay lets the log grow and
-        keeps the copy of the state in memory.
+        It must not slow down once another task, a follower or the next periodic snapshot is
+        waiting, because a delay lets the log grow and keeps the copy of the state in memory.
         """
         return self._thread_tasks <= 1 and not (self._closed or self._overdue)
 
@@ -344,7 +357,8 @@ class Snapshots:
             self.comparison.handle_request(message)
             return
         if message["form"] != self._hooks.form:
-            # Another release encodes the state differently, so its digest is not comparable.
+            # The peer runs a release that encodes the state differently, so its digest cannot be
+            # compared with this node's.
             return
         index = message["index"]
         self._note_digest(node.id, index, message["digest"])
@@ -407,7 +421,10 @@ class Snapshots:
         return True
 
     def _begin_transfer(self, node: Any) -> _Transfer | None:
-        """Opens a snapshot to send. Returns None while no usable one covers the missing entries."""
+        """Opens the newest snapshot for sending to a follower.
+
+        Returns None if no readable snapshot covers the entries that the log cannot supply.
+        """
         newest, now = self.newest, self._core.now()
         if self._failed_at is not None:
             if now >= self._failed_at + RESEND_S:
@@ -468,7 +485,7 @@ class Snapshots:
         if message["offset"] < transfer.confirmed:
             if transfer.sent >= transfer.snapshot.size_bytes:
                 self._suspect(transfer.snapshot)  # The follower rejected the whole file.
-            transfer.sent = message["offset"]  # Resend from where the follower restarted.
+            transfer.sent = message["offset"]  # Resend from the offset that the follower has.
         if message["offset"] != transfer.confirmed:
             transfer.confirmed = message["offset"]
             transfer.progress_at = self._core.now()
@@ -476,7 +493,7 @@ class Snapshots:
         self._fill_window(node, transfer)
 
     def prune_transfers(self, needed: Callable[[Any], bool]) -> None:
-        """Ends transfers to followers that are gone, or need no snapshot any more."""
+        """Stops sending snapshots to followers that have disconnected or no longer need one."""
         for node in list(self._transfers):
             if not (self._core.is_leader() and self._core.is_connected(node) and needed(node)):
                 self._drop(node)
@@ -486,7 +503,7 @@ class Snapshots:
         if transfer is not None:
             self._store.close(transfer.fd)
 
-    # Damage.
+    # Verifying and replacing damaged snapshot files.
 
     def _suspect(self, snapshot: Snapshot) -> None:
         if not self._verifying:
@@ -512,7 +529,7 @@ class Snapshots:
             return
         self._drop_transfers_of(snapshot)
         if snapshot not in self._kept:
-            return  # A newer one has replaced it.
+            return  # A newer snapshot has already replaced the damaged one.
         if isinstance(error, OSError):
             cause = f"snapshot {snapshot.path} cannot be read: {error.strerror}"
         else:
@@ -539,8 +556,9 @@ class Snapshots:
         base = Base(message["index"], message["index_term"])
         applied = self._core.applied_index()
         if base.at <= applied or self._journal.term_at(base.at) == base.term:
-            # This node needs no snapshot, as it already has the entries up to `base`. Acknowledge
-            # all applied entries too: they are committed, so they match the leader's.
+            # This node needs no snapshot, because it already has the entries up to `base`.
+            # Acknowledge those, and any later entries that it has applied: applied entries are
+            # committed, so they match the leader's.
             match = max(base.at, applied)
             ack = {"type": "next_node_idx", "next_node_idx": match + 1}
             self._core.send(node, ack | {"reset": False, "success": True})
@@ -643,11 +661,11 @@ class Snapshots:
     def _guard(
         self, callback: Callable[[asyncio.Future[Any]], None], future: asyncio.Future[Any]
     ) -> None:
-        """Runs a done callback, and stops the node if it raises. asyncio would only log that."""
+        """Runs a future's callback and stops the node if it raises, as asyncio would only log."""
         if future.cancelled():
             return
         if self._closed:
-            future.exception()  # Retrieve it, so that asyncio does not log it.
+            future.exception()  # Retrieve any exception, so that asyncio does not log it.
             return
         try:
             callback(future)

@@ -35,7 +35,7 @@ logger = logging.getLogger("tocsin_node.raft.engine")
 
 @dataclass
 class Storage:
-    """The storage of one engine. `Engine` describes the fields."""
+    """Opens and closes one engine's storage. Most fields are `Engine` arguments of that name."""
 
     data_dir: Path
     cluster_id: str
@@ -65,7 +65,7 @@ class Storage:
         return folder
 
     async def open(self, folder: DataDir) -> tuple[Journal, Syncer, list[Snapshot]]:
-        """Restores the state and opens the journal. The snapshots are returned newest first."""
+        """Restores the state; returns the journal, its syncer and the snapshots, newest first."""
         self.reserve = DiskReserve(
             self.data_dir,
             disk=self.disk,
@@ -127,7 +127,7 @@ class Storage:
         return snapshots
 
     def record(self, change: Callable[[], None]) -> None:
-        """Calls `change`, which writes the identity file. Converts OSError to JournalFailed."""
+        """Runs `change`, an update of the folder's identity file. Raises JournalFailed."""
         try:
             change()
         except OSError as error:
@@ -138,7 +138,7 @@ class Storage:
         return asyncio.get_running_loop().run_in_executor(self.worker, function, *args)
 
     def join_worker(self) -> None:
-        """Waits for the snapshot thread, which stops at its next chunk. Call before `close`."""
+        """Waits for the snapshot thread to end. Call it after `Snapshots.close`, before `close`."""
         if self.worker is not None:
             self.worker.shutdown()
 
@@ -147,7 +147,8 @@ class Storage:
 
     async def _restore(self) -> list[Snapshot]:
         """Loads the newest intact snapshot. Returns it first, followed by the older ones."""
-        # The event loop must not wait long for the GIL while the snapshot thread is working.
+        # Shorten Python's thread switch interval, so that the event loop does not wait long for the
+        # GIL while the snapshot thread is working.
         sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
         self.worker = ThreadPoolExecutor(1, thread_name_prefix=f"snapshot-{self.node_id}")
         hooks = self.hooks
@@ -166,7 +167,8 @@ class Storage:
             except (SnapshotDamaged, OSError) as error:
                 logger.error("%s; trying an older snapshot", error)
                 damage = damage or error
-            except msgspec.DecodeError as error:  # intact, but written by another release
+            # The file is intact, but was written by a release whose format this one cannot read.
+            except msgspec.DecodeError as error:
                 raise StartRefused(f"snapshot {snapshot.path} cannot be read: {error}") from error
             else:
                 use()
