@@ -11,14 +11,15 @@ MEMBERSHIP = b"\x10"  # the first byte of a log entry that holds a configuration
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """The complete membership.
+    """The member list of a Raft group, with addresses and former members.
 
     Attributes:
-        addresses: for each member, `host:port` by listener, such as "raft" and "api".
+        addresses: maps each member's id to its `host:port` addresses, keyed by the kind of
+            listener, such as "raft" or "api".
         learner: the member that receives the log but has no vote; empty if there is none.
         removed: ids of former members, which are never reused.
-        index: the index of the log entry that holds this configuration; 0 for the founders, who
-            come from the cluster file.
+        index: the index of the log entry that holds this configuration; 0 for the initial list of
+            founders, which comes from the cluster file.
     """
 
     addresses: dict[str, dict[str, str]]

@@ -1,10 +1,10 @@
 """The public interface of one Raft group member. It runs on the node's event loop.
 
-The engine works in passes: each syncs the journal, ticks the Raft core, applies committed entries
-and appends the next batch of proposals.
+The engine works in passes. Each pass starts a sync of the journal (the log on disk), runs
+PySyncObj's Raft logic once, applies committed entries and appends the next batch of proposals.
 
 A follower does not forward proposals: it raises NotLeader, which names the leader. If a proposal
-may or may not commit, the engine raises OutcomeUnknown. It does not interpret commands.
+may or may not commit, the engine raises OutcomeUnknown. The engine treats commands as opaque bytes.
 
 The engine stops after an exception in the apply step or a failed sync.
 """
@@ -108,12 +108,13 @@ __all__ = [
     "WrongDataDir",
 ]
 
-# The engine runs a pass after every event. Between events it sleeps until the Raft core's next
-# deadline, but for no less and no more than these times. It does not poll, because wake-ups are
-# most of an idle node's cost.
+# The engine processes its pending work after every event. Between events it sleeps until the next
+# heartbeat or election is due, but at least SLEEP_MIN_S and at most SLEEP_MAX_S. It does not poll,
+# because wake-ups are most of an idle node's cost.
 SLEEP_MIN_S = 0.020
 SLEEP_MAX_S = 0.250
-# After a gap this long between passes, pending messages are read before deadlines are checked.
+# If the engine has not run for this long, it reads its sockets before checking the election
+# timeout, because the leader's heartbeats may be waiting there.
 STALL_S = 0.150
 DISK_CHECK_S = 1.0
 # How often a node logs its backlog while it has over CATCH_UP_ENTRIES entries to apply.
@@ -124,30 +125,33 @@ logger = logging.getLogger(__name__)
 
 
 class Engine:
-    """A member of a Raft group. Everything is called on the loop that ran `start`.
+    """A member of a Raft group. Use it only from the event loop that ran `start`.
 
     Args:
-        node_id: this node, one of `peers` or `listed`.
-        peers: the founders, as node id to Raft address `host:port`.
-        listed: all addresses in the local cluster file; see `Members`.
+        node_id: this node's id, which must be a key of `peers` or `listed`.
+        peers: maps each founder's node id to its Raft address, `host:port`.
+        listed: the addresses in the local cluster file, by node id and kind of listener. They
+            override the addresses stored in the log.
         data_dir: this node's data folder; created on the first start.
-        apply: called for each committed entry, in log order, with the entry's log index, its stamp
-            and its commands; returns a result per command. Called again for the whole log after a
-            restart.
-        stamp: cluster time (UTC milliseconds) for a batch that is about to be appended.
+        apply: called for each committed entry, in log order, with the entry's log index, its
+            timestamp and its commands; returns a result per command. After a restart it is called
+            again for every entry after the snapshot.
+        stamp: returns the cluster time (UTC milliseconds) to store in a new log entry.
         on_fatal: called once if the node must exit because of an exception in the state machine, a
             disk failure or a bug. The engine has stopped by then.
         cluster_id: recorded in the data folder with the node id; later starts must match both.
-        tls: with it, links between nodes are encrypted and both ends prove who they are; without
-            it, every address must be on loopback.
-        fit: whether this node is fit to lead; checked in elections and leadership transfers.
+        tls: the certificate files with which nodes encrypt and authenticate their connections.
+            Without them, every address must be on loopback.
+        fit: returns whether this node is fit to lead; checked in elections and leadership
+            transfers.
         clock: supplies cluster time for heartbeats, receives the peers' clock readings, and judges
             fitness to lead by clock and tzdata. None disables all of these.
         snapshot: captures and restores the state. Without it, the log is never compacted.
         first_index: the first log index of a new cluster, the same on all nodes. Log indexes are
             fencing tokens, so they must exceed those that external systems have already seen.
         schema: the newest command schema that this node supports; sent to its peers.
-        rejoin: this node's disk was lost; it has no vote until it has caught up (_rejoin.py).
+        rejoin: whether this node has lost its data. It then has no vote until it has caught up
+            (_rejoin.py).
         shard_id: this group's shard. Data folders and peers of other shards are refused.
         disk, new_syncer, new_links: the file operations, journal syncer and transport, which tests
             can replace.
@@ -222,13 +226,13 @@ class Engine:
     # Starting and stopping.
 
     async def start(self, *, listen: str | None = None) -> None:
-        """Claims the folder, reads the journal, listens, and joins the group.
+        """Locks the data folder, loads the snapshot and journal, and connects to the peers.
 
         Args:
             listen: the local `host:port`, if it differs from the address that peers dial.
 
         Raises:
-            StartRefused: nothing is left running or locked.
+            StartRefused: the node must not start. Nothing is left running or locked.
             JournalFailed: the disk cannot be read or written.
         """
         if self._core is not None:
@@ -318,10 +322,11 @@ class Engine:
         """Stops this member.
 
         Pending proposals fail: with OutcomeUnknown if they have entered the log, and otherwise with
-        an error that guarantees that they have not.
+        NotLeader or EngineStopped.
 
         Args:
-            handover: a leader first tries, for about a second, to make another node the leader.
+            handover: if True, a leader first tries, for about a second, to make another node the
+                leader.
         """
         if handover and self.is_serving and not self.members.alone:
             try:
@@ -359,7 +364,8 @@ class Engine:
 
         Args:
             timeout: seconds until the call gives up.
-            reserved: may use the reserved queue capacity and disk space; for internal work.
+            reserved: whether the commands may use the queue capacity and disk space that are
+                reserved for internal work.
 
         Returns:
             What `apply` returned for each command.
@@ -384,7 +390,8 @@ class Engine:
     async def read_barrier(self, *, timeout: float = 5.0) -> int:
         """Waits until the local state holds every write acknowledged before the call.
 
-        This takes one leadership round, which concurrent callers share. Nothing is written.
+        The leader pings its peers to confirm that it still leads, and concurrent callers share
+        those pings. Nothing is written to the log.
 
         Returns:
             A log index that is applied here and covers those writes.
@@ -403,7 +410,7 @@ class Engine:
         return index
 
     async def confirm_leadership(self, *, timeout: float = 5.0) -> None:
-        """Returns once a majority has confirmed this leader in a round begun after the call.
+        """Waits until a majority confirms this leader by answering a ping sent after the call.
 
         Raises:
             NotLeader: this node does not lead, or that could not be confirmed within `timeout`
@@ -413,7 +420,7 @@ class Engine:
         await self._round(timeout)
 
     async def backup(self, path: Path) -> Snapshot:
-        """Writes the state of this node, leader or not, to a file that `restore` takes.
+        """Writes this node's state to a backup file. The node does not have to be the leader.
 
         Returns:
             The backup's last log index, its size and its digest. Entries after that index are not
@@ -431,11 +438,11 @@ class Engine:
             raise SnapshotFailed(f"backup {path}: {error}") from error
 
     def state_digest(self, *, compare: bool = False) -> StateDigest | None:
-        """Returns this node's digest from the latest comparison of states; None if there was none.
+        """Returns the hash of this node's state that a leader last requested, if there is one.
 
         Args:
-            compare: on the leader, first ask all members for a new digest, unless the last is
-                recent.
+            compare: if True and this node leads, it first asks all members to hash their states
+                again, unless they did so recently.
         """
         if not self._running or self._snapshots is None:
             return None
@@ -468,7 +475,10 @@ class Engine:
 
     @property
     def membership(self) -> MembershipChanges:
-        """The interface for changing members. Raises NotLeader or EngineStopped unless serving."""
+        """The interface for changing members.
+
+        Raises NotLeader or EngineStopped unless this node is the serving leader.
+        """
         self._check_serving()
         assert self._membership is not None, "a serving engine has started"
         return self._membership
@@ -498,7 +508,7 @@ class Engine:
 
     @property
     def leader_id(self) -> str | None:
-        """The leader this node follows, or itself; None while none is known."""
+        """The id of the current leader, which may be this node; None while none is known."""
         return self._core.leader_id() if self._running and self._core is not None else None
 
     @property
@@ -531,11 +541,14 @@ class Engine:
 
     @property
     def has_new_folder(self) -> bool:
-        """Whether the data folder was made by this start."""
+        """Whether this is the first start of a node on its data folder."""
         return self._folder is not None and self._folder.incarnation.starts == 1
 
     def subscribe(self, callback: Callable[[LeaderEvent], None]) -> None:
-        """Registers a callback for later leadership changes. It runs between passes, in order."""
+        """Registers a callback for later leadership changes, which it receives in order.
+
+        The callback is never called from inside PySyncObj or while an entry is being applied.
+        """
         self._events.subscribers.append(callback)
 
     def peer_status(self) -> list[PeerStatus]:
@@ -558,7 +571,7 @@ class Engine:
     # Rejoining, fitness and certificates.
 
     def _on_admitted(self) -> None:
-        """Durably records that this node has rejoined, and announces that on new links."""
+        """Durably records that this node can vote again, and reports that on new connections."""
         if self._folder is None or self._transport is None:
             return
         self._storage.record(self._folder.end_rejoin)
@@ -566,7 +579,7 @@ class Engine:
 
     @property
     def disk_low(self) -> bool:
-        """Whether the disk is down to its reserve, so that only internal writes are accepted."""
+        """Whether free disk space is so low that at most internal writes are accepted."""
         return self._disk_monitor is not None and self._disk_monitor.low
 
     def fitness(self) -> Fitness:
@@ -611,9 +624,9 @@ class Engine:
         return NotLeader(None if leader_id == self._id else leader_id, self.term)
 
     def _submit(self, commands: Sequence[bytes], size: int, *, reserved: bool) -> Proposal:
-        # It is safe to rely on `serving_term`, although it dates from the last pass and this node
-        # may have lost leadership since. The proposal is queued with that term, and the next pass
-        # fails proposals from a lost term before any of them enters the log.
+        # `serving_term` may be out of date, as this node may have lost leadership since `_pass`
+        # last set it. That is safe: the proposal is queued with that term, and `_pass` fails the
+        # proposals of a lost term before any of them enters the log.
         if self._events.serving_term is None or not self._running:
             self._check_serving()
         if self._disk_monitor is not None:
@@ -621,8 +634,9 @@ class Engine:
         term = self._events.serving_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
-    # Passes. Each one flushes received entries, ticks the core, flushes what the core appended, and
-    # publishes leadership events. Syncs run in the background.
+    # The engine's main loop. Each `_pass` writes received entries to the journal, runs PySyncObj
+    # once, writes what that appended, and publishes leadership events. The journal is synced in the
+    # background.
 
     def _kick(self) -> None:
         if self._running and not self._kicked:
@@ -662,7 +676,7 @@ class Engine:
         self._timer_time = when
 
     def _pass(self) -> None:
-        # Cleared first, so that an event during this pass schedules another.
+        # Clear the flag first, so that an event during this call schedules another `_pass`.
         self._kicked = False
         if not self._running or self._core is None or self._poller is None:
             return
@@ -670,7 +684,7 @@ class Engine:
             if self._loop.time() - self._last_pass > STALL_S:
                 self._poller.read_now()
             if not self._is_running():
-                return  # One of those messages stopped the engine.
+                return  # A message that `read_now` handled has stopped the engine.
             self._flush()
             if self._awaits_own_sync():
                 return
@@ -711,13 +725,13 @@ class Engine:
             logger.info("%s: %d committed entries are still to be applied", self._id, behind)
 
     def _awaits_own_sync(self) -> bool:
-        # If this node is the only voter, the Raft core commits an entry on its next tick, so the
-        # tick must wait until the entry is durable. With more voters no wait is needed, because
-        # _rules.py does not count their acks until the entry is durable here.
+        # If this node is the only voter, PySyncObj commits an entry on its next tick, so the tick
+        # must wait until the entry is durable. With more voters no wait is needed, because
+        # `MessageRules` does not count the followers' acks until the entry is durable here.
         return self.members.alone and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
-        """Handles the syncer's reply: the last write is durable, or the journal has failed."""
+        """Handles the end of a background journal sync, and stops the engine if the sync failed."""
         if not self._running or self._journal is None or self._core is None:
             return
         try:
@@ -730,8 +744,9 @@ class Engine:
             self._fail(error)
 
     def _more_to_do(self) -> bool:
-        # Another pass is needed while entries are being applied or the state is being copied, which
-        # both happen in slices, and when a sole voter has entries to commit, as no ack will come.
+        # `_pass` must run again at once while entries are being applied or the state is being
+        # copied for a snapshot, because each call does only part of that work. It must also run
+        # again if the only voter has entries to commit, because no ack will arrive to trigger it.
         core = self._core
         if core is None:
             return False
@@ -742,13 +757,13 @@ class Engine:
         return alone or (behind and not core.applies_later())
 
     def _on_progress(self) -> None:
-        """Schedules a pass, because a message or another event has left the engine work to do."""
+        """Schedules `_pass`, because a message or another event has given the engine work."""
         self._kick()
 
     # Batches.
 
     def _append_batch(self) -> bool:
-        """Appends the next batch if one is ready. The core sends it in the same pass."""
+        """Appends queued proposals as one log entry if they are ready; returns whether it did."""
         waiting = self._proposals
         if waiting.in_flight is not None or not waiting.queued_ops:
             return False
@@ -787,7 +802,7 @@ class Engine:
     def _may_apply(self) -> bool:
         return self._snapshots is None or not self._snapshots.copying
 
-    # Waiting for leadership rounds and passes.
+    # Waiting for a majority to confirm this leader, and for the next `_pass`.
 
     async def _round(self, timeout: float) -> int:
         """Waits until a majority answers a ping round begun after the call; returns its number."""
@@ -795,7 +810,8 @@ class Engine:
         future: asyncio.Future[int] = self._loop.create_future()
         self._core.rounds.join(future)
         if not self._rounds_kicked:
-            # Other callers in this event loop iteration share the round.
+            # Send the pings in the next event loop iteration, so that all callers in this iteration
+            # share them.
             self._rounds_kicked = True
             self._loop.call_soon(self._begin_round)
 
@@ -819,7 +835,7 @@ class Engine:
             self._poller.call(self._core.rounds.pump)
 
     async def _turn(self) -> None:
-        """Waits for the end of the next pass."""
+        """Waits until `_pass` has run again. Raises EngineStopped if the engine stops first."""
         future: asyncio.Future[None] = self._loop.create_future()
         self._turns.append(future)
         self._wake_within(0)
@@ -853,7 +869,8 @@ class Engine:
         if not self._running:
             return
         if isinstance(error, NodeRemoved) and self._folder is not None:
-            with contextlib.suppress(OSError):  # Peers refuse a removed node in any case.
+            # The mark is not essential, because peers refuse a removed node anyway.
+            with contextlib.suppress(OSError):
                 self._folder.mark_removed()
         else:
             traceback = None if isinstance(error, OPERATOR_ERRORS) else error
@@ -902,7 +919,7 @@ class Engine:
 
 
 class _CoreHooks:
-    """Exposes the engine's private callbacks to the core."""
+    """Exposes the engine's private callbacks to `RaftCore`."""
 
     def __init__(self, engine: Engine) -> None:
         self.apply_entry = engine._apply_entry

@@ -10,7 +10,8 @@ import msgspec
 from tocsin_node.raft._core import REGULAR
 from tocsin_node.raft.errors import ApplyFailed
 
-# (log index, stamp in UTC milliseconds, commands) -> one result per command. Must not raise.
+# A function that applies one log entry. It takes the log index, the entry's timestamp in UTC
+# milliseconds and its commands, and returns one result per command. It must not raise.
 ApplyFn = Callable[[int, int, Sequence[bytes]], Sequence[object]]
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -34,7 +35,7 @@ def apply_commands(apply: ApplyFn, index: int, entry: bytes) -> Sequence[object]
         if len(results) != len(commands):
             raise AssertionError(f"{len(results)} results for {len(commands)} commands")
     except Exception as error:
-        # ApplyFailed stops the node. Left to itself, PySyncObj would retry the entry in every pass.
+        # Raise ApplyFailed to stop the node. PySyncObj on its own would retry the entry forever.
         sha256 = hashlib.sha256(entry).hexdigest()
         raise ApplyFailed(index, sha256, f"{type(error).__name__}: {error}") from error
     return results

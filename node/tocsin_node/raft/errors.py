@@ -1,4 +1,4 @@
-"""Errors of the Raft layer. The tree shows whether anything entered the log.
+"""Errors of the Raft layer. The class tree below shows which leave the log unchanged.
 
 RaftError
   NotLeader            this node is not the serving leader; nothing entered the log
@@ -33,11 +33,11 @@ class RaftError(Exception):
 
 
 class NotLeader(RaftError):
-    """This node is not the serving leader.
+    """This node is not the leader, or is a new leader that cannot serve requests yet.
 
     Attributes:
-        leader_id: node to ask instead; None while no leader is known.
-        term: term this node was in.
+        leader_id: the node to ask instead; None while no leader is known.
+        term: this node's current term.
     """
 
     def __init__(self, leader_id: str | None, term: int, reason: str = "") -> None:
@@ -77,20 +77,20 @@ class EngineStopped(RaftError):
 
 
 class TransferReason(enum.StrEnum):
-    UNKNOWN_TARGET = "UNKNOWN_TARGET"  # not another member of the group
+    UNKNOWN_TARGET = "UNKNOWN_TARGET"  # the target is not a member of the group
     NO_TARGET = "NO_TARGET"  # no other voter is reachable, caught up and fit
     TARGET_NOT_REACHABLE = "TARGET_NOT_REACHABLE"
     TARGET_NOT_FIT = "TARGET_NOT_FIT"
     TARGET_NOT_CAUGHT_UP = "TARGET_NOT_CAUGHT_UP"
     IN_PROGRESS = "IN_PROGRESS"  # another transfer has not ended
-    NOT_TAKEN_OVER = "NOT_TAKEN_OVER"  # the target was asked, but was not seen to win
+    NOT_TAKEN_OVER = "NOT_TAKEN_OVER"  # the target was asked, but did not become leader in time
 
 
 class TransferFailed(RaftError):
     """Leadership was not handed over to the node that was named.
 
     Attributes:
-        reason: the cause. After any but NOT_TAKEN_OVER, this node still leads.
+        reason: the cause. This node still leads, unless the reason is NOT_TAKEN_OVER.
     """
 
     def __init__(self, reason: TransferReason, message: str) -> None:
@@ -118,7 +118,7 @@ class StartRefused(RaftError):
 
 
 class NodeRemoved(StartRefused):
-    """This node's removal is committed."""
+    """This node has been removed from the cluster, and the removal is committed."""
 
     def __init__(self, node_id: str) -> None:
         super().__init__(
@@ -145,7 +145,7 @@ class AddressRefused(StartRefused):
 
 
 class TlsRefused(StartRefused):
-    """The node's certificate, key or authority cannot be used."""
+    """The node's certificate, private key or CA certificate cannot be used."""
 
 
 class DataDirInUse(StartRefused):
@@ -165,7 +165,7 @@ def rejoin_command(node_id: str) -> str:
 
 
 def recovery_advice(node_id: str) -> str:
-    """What an operator should do about a node whose data is damaged."""
+    """Returns the steps that an operator should take to recover a node whose data is damaged."""
     return (
         f"to recover, move the data folder away and run: {rejoin_command(node_id)}"
         " (a single-node cluster needs a backup and tocsin restore)"
@@ -197,7 +197,7 @@ class SnapshotDamaged(FileDamaged):
     """A snapshot file is corrupt.
 
     Attributes:
-        path, offset: file, and the byte at which its first damaged part starts.
+        path, offset: the file, and the byte at which its first damaged part starts.
     """
 
     def __init__(self, path: Path, offset: int, reason: str) -> None:
@@ -245,11 +245,11 @@ class LogConflict(RaftError):
 
 
 class ApplyFailed(RaftError):
-    """The state machine raised on an entry, which every replica holds.
+    """The state machine raised an exception while it applied a committed log entry.
 
     Attributes:
         index: log index of the entry.
-        sha256: hex digest of its bytes, so that operators on all nodes name the same entry.
+        sha256: the hex digest of the entry, which shows whether nodes failed on the same bytes.
     """
 
     def __init__(self, index: int, sha256: str, reason: str) -> None:

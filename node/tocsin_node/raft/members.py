@@ -20,7 +20,8 @@ class PeerNode(_node.Node):  # type: ignore[misc]
     """A member of the group: its node id, and its address `host:port`.
 
     There is one object per member, so it compares and hashes by identity, and `id` is a plain
-    attribute. PySyncObj implements these in Python, which is slow at dozens of calls per commit.
+    attribute. PySyncObj's own `__eq__`, `__hash__` and `id` are written in Python, which is too
+    slow for the dozens of calls in each commit.
     """
 
     id: str = ""
@@ -51,16 +52,16 @@ class Members:
     Args:
         nodes: the founders.
         listed: addresses from the local cluster file, by node id and listener. They override the
-            replicated ones. Otherwise a cluster could not elect a leader after all of its addresses
-            had changed.
+            addresses stored in the log. Otherwise a cluster could not elect a leader after all of
+            its addresses had changed.
 
     Attributes:
         own: this node.
         configuration: the member list in force. Its log entry may be uncommitted.
         committed: the latest member list that is known to be committed.
         peers: the other members, including a learner.
-        voters: ids of the members that count towards the quorum. A rejoining member stays among
-            them.
+        voters: ids of the members that count towards the quorum. That includes a rejoining member,
+            although it cannot vote yet.
         voting_peers: the other voters.
         quorum: the size of a majority of the voters.
         alone: whether this node is the only voter.
@@ -109,19 +110,26 @@ class Members:
         return self._known[node_id]
 
     def other_known_nodes(self) -> list[PeerNode]:
-        """Every other node that may be connected, member or not."""
+        """Returns every other node that this process knows of, including non-members."""
         return [node for node in self._known.values() if node is not self.own]
 
     def is_removed(self, node_id: str) -> bool:
-        """Whether a node's removal is committed. Mere absence from the list proves nothing."""
+        """Whether a node's removal is committed.
+
+        A node that is merely missing from the member list may have been added by a log entry that
+        this node has not received yet.
+        """
         return node_id in self.committed.removed
 
     def addresses(self, listener: str) -> Mapping[str, str]:
-        """The members' addresses for one listener, such as "api". The mapping stays current."""
+        """Returns each member's address for one kind of listener, such as "api", by node id.
+
+        The returned mapping is updated in place when the members change.
+        """
         return self._addresses.setdefault(listener, {})
 
     def quorum_value(self, own: int, of_voting_peers: Iterable[int]) -> int:
-        """The highest value, such as a log index, that a majority has reached."""
+        """Returns the highest value, such as a log index, that a majority of voters has reached."""
         return sorted((own, *of_voting_peers))[-self.quorum]
 
     def use(self, configuration: Configuration) -> None:

@@ -1,4 +1,4 @@
-"""The options, events and status values that the engine exchanges with its owner."""
+"""The options that `Engine` takes, and the events and status values that it reports."""
 
 from __future__ import annotations
 
@@ -26,16 +26,19 @@ class RaftOptions:
         heartbeat_interval_ms: longest pause between a leader's messages.
         cut_off_timeout_ms: a leader steps down after this long without replies from a majority.
         connect_retry_ms: pause between attempts to reach a peer.
-        max_batch_ops, max_batch_bytes: the limits of one batch; only command bytes count.
-        max_op_bytes: the largest operation. One above max_batch_bytes gets its own entry.
+        max_batch_ops, max_batch_bytes: the limits on the commands that are batched into one log
+            entry. The entry's framing does not count towards the bytes.
+        max_op_bytes: the size limit of one command. A command above max_batch_bytes gets its own
+            log entry.
         max_pending_ops, max_pending_bytes: limits on the proposals that have no result yet.
-        reserved_pending_ops, reserved_pending_bytes: extra capacity for `reserved=True` proposals.
+        reserved_pending_ops, reserved_pending_bytes: extra capacity for internal proposals, which
+            are made with `reserved=True`.
         segment_bytes: size at which the journal starts another file.
-        disk_reserve_bytes: disk space that is kept for `reserved=True` proposals.
-        disk_margin_bytes: the free disk space below which other proposals are refused.
+        disk_reserve_bytes: disk space that is kept for internal proposals.
+        disk_margin_bytes: the free disk space below which only internal proposals are accepted.
         snapshot_every_entries, snapshot_every_bytes: the amount of log between snapshots. Use the
             same values on all nodes, because they compare their states at each snapshot.
-        can_grow: whether the group may have members that its founders do not know.
+        can_grow: whether members may be added to the group after it was founded.
         found_with_all: whether the first election waits until every founder has connected.
     """
 
@@ -67,7 +70,8 @@ class RaftOptions:
             )
         if self.cut_off_timeout_ms <= self.heartbeat_interval_ms:
             raise ValueError("cut_off_timeout_ms must be above heartbeat_interval_ms")
-        # Leaves room for the framing of the entry and of the message that carries it.
+        # Allow only half of a message's size limit, which leaves room for the framing of the entry
+        # and of the message that carries it.
         if max(self.max_batch_bytes, self.max_op_bytes) > APPEND_BYTES_MAX // 2:
             raise ValueError("max_batch_bytes and max_op_bytes must be at most 4 MiB")
         if self.max_batch_ops < 1 or self.max_batch_bytes < 1 or self.max_op_bytes < 1:
@@ -76,10 +80,11 @@ class RaftOptions:
 
 @dataclass(frozen=True)
 class LeaderEvent:
-    """What changed about leadership, as this node sees it.
+    """A change of leadership, as this node sees it.
 
-    `elected`: this node has applied the first entry of its term and is serving. `deposed`: it has
-    stopped serving. `leader_changed`: `leader_id` has changed; it is None while no leader is known.
+    `kind` is "elected" when this node has become leader and applied the first entry of its term,
+    and "deposed" when it has stopped leading. It is "leader_changed" when `leader_id` has changed,
+    which is None while no leader is known.
     """
 
     kind: Literal["elected", "deposed", "leader_changed"]
@@ -104,11 +109,13 @@ class PeerStatus:
     """This node's view of another member.
 
     Attributes:
-        match_index: the log index known to be durable on it; None unless this node leads.
-        schema: the newest command schema that it supports; None until it has connected.
-        has_vote: False while it is rejoining.
-        fitness: its own recent report of whether it is fit to lead, if any.
-        replication_fault: why it is not storing the log; empty if it is healthy or merely down.
+        match_index: the highest log index known to be durable on the member; None unless this node
+            leads.
+        schema: the newest command schema that the member supports; None until it has connected.
+        has_vote: False while the member is rejoining.
+        fitness: the member's own recent report of whether it is fit to lead, if any.
+        replication_fault: why the member is not storing the log; empty if it is healthy or merely
+            down.
         join_progress: what a learner or a rejoining node is waiting for; only a leader knows.
     """
 

@@ -19,10 +19,10 @@ StartFlag = Literal["join", "rejoin", "new-cluster"] | None
 def check_start(
     folder: Path, node_id: str, founders: Collection[str], flag: StartFlag, *, can_grow: bool
 ) -> bool:
-    """Checks the start flag against the data folder, without writing anything.
+    """Checks that `flag` (--join, --rejoin, --new-cluster or none) suits the data folder.
 
     Returns whether the node starts without a vote, as a joining or rejoining node does. Raises
-    StartRefused if it must not start.
+    StartRefused if it must not start. Nothing is written.
     """
     empty = not os.access(folder / IDENTITY_NAME, os.F_OK)
     if flag == "join" and not can_grow:

@@ -4,8 +4,8 @@ Each pair of nodes has one link, dialled by the node with the greater id. If mem
 the other node dials too after a delay, because the node with the greater id may not know of it yet.
 
 With TLS, both ends authenticate by certificate (security/certs.py). Without it, every address must
-be on loopback. Each end then sends a hello. A peer with the wrong cluster, id or data folder is
-refused, and both ends log the reason.
+be on loopback. Each end then identifies itself with a hello message. A peer with the wrong cluster,
+id or data folder is refused, and both ends log the reason.
 
 All buffers are bounded. A peer that sends an invalid frame or stops reading is disconnected. This
 module never blocks, unpickles nothing, and does not interpret Raft messages.
@@ -47,18 +47,21 @@ from tocsin_node.runtime.tasks import essential, keep_running
 from tocsin_node.security import certs
 from tocsin_node.security.certs import NodeName
 
-# Maximum incoming connections that have not sent a hello. Above it, the oldest is closed.
+# The limit on incoming connections whose peer has not identified itself yet. When another arrives,
+# the oldest is closed.
 GREETING_LINKS_MAX = 32
-# How often links are looked at for silence and for peers that do not read.
+# How often each connection is checked for a peer that has stopped sending or reading.
 WATCH_PERIOD_S = 0.25
 # No more log entries are sent on a link while this many bytes are unsent.
 SEND_WINDOW_BYTES = 1024 * 1024
 RECV_BYTES = 256 * 1024
 # Minimum interval between log lines about the same fault of the same peer.
 LOG_PERIOD_S = 30.0
-# A peer without a link is reported after this long, which leaves time for a restart.
+# A warning is logged once a peer has been disconnected for this long, which leaves it time to
+# restart.
 UNLINKED_WARNING_S = 5.0
-# Retry periods that the node with the lesser id waits before it dials too.
+# Of two nodes, the one with the greater id normally dials. The other may dial too, after it has
+# waited this many retry intervals for a connection.
 DIAL_BACK_PERIODS = 3
 
 logger = logging.getLogger(__name__)
@@ -98,14 +101,15 @@ _REMEDIES = {
 
 @dataclass(frozen=True)
 class Identity:
-    """The identity that this node sends in its hello.
+    """The identity that this node sends in the hello, the first message on each connection.
 
     Attributes:
-        cluster: the cluster's incarnation, see DataDir.
-        rejoining: its disk was lost, and it has no vote.
-        first_index: its log's initial index; 0 if unknown.
+        cluster: the cluster's incarnation ID; empty if the cluster was never restored.
+        rejoining: whether this node has lost its data and cannot vote yet.
+        first_index: the index at which this node's log began; 0 if unknown.
         members: the founders' ids, sorted. Peers must agree on them, or their quorums would differ.
-        backup, new: see `DataDir.backup` and `DataDir.is_new`.
+        backup: the fingerprint of the backup that the cluster was restored from, if any.
+        new: whether this node's data folder still awaits acceptance by the other founders.
     """
 
     name: NodeName
@@ -120,7 +124,7 @@ class Identity:
 
 
 class PeerMemory(Protocol):
-    """Keeps across restarts which data folder each peer had."""
+    """Durably remembers the data folder that each peer last connected with."""
 
     def peer(self, node_id: str) -> Incarnation | None: ...
     def remember_peer(self, node_id: str, met: Incarnation) -> None: ...
@@ -136,7 +140,8 @@ class TransportOptions:
         connect_retry_s: pause between attempts to reach a peer.
         silence_s: a link that receives nothing for this long is closed. An idle link sends a
             keep-alive after a quarter of this time.
-        dials_all: whether this node also dials peers with greater ids.
+        dials_all: returns whether this node also dials peers with greater ids, instead of only
+            waiting for them to dial.
     """
 
     connect_retry_s: float = 0.2
@@ -149,19 +154,20 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     """All links of one node. It runs on the event loop on which it was created.
 
     Attributes:
-        receive: called with each message of a peer. An exception from it ends the node.
+        receive: called with each message from a peer. An exception from it stops the node.
         outgoing: called before each message is sent; False suppresses the message.
-        hello_fields: returns extra fields of the hello for a node id.
-        check_hello: describes any data that a peer has lost; if there is some, the peer is refused.
-            An exception ends the node.
+        hello_fields: returns extra fields for the hello (the first message) to a given node id.
+        check_hello: returns a description of any data that a peer has lost, in which case the peer
+            is refused. An exception from it stops the node.
         on_link: called when this node has accepted a peer's hello.
         on_accepted: called when a peer that has a vote has accepted this node's hello.
         on_refused: called with a peer's id and a reason when this node's data folder turns out not
-            to belong to the peer's cluster. An exception ends the node.
+            to belong to the peer's cluster. An exception from it stops the node.
         refusals: the number of refusals for each reason.
         schemas: the command schema that each peer last reported, by node id.
-        rejoining: peers that said on their newest link that they have no vote.
-        mismatches: why a member and this node refuse each other, by id, until it is linked.
+        rejoining: ids of the peers that were rejoining when they last connected.
+        mismatches: by node id, why that member and this node refuse each other. The entry is
+            removed when they connect.
 
     Args:
         tls: the server and client contexts; None for plaintext.
@@ -259,13 +265,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.outdated = not certs.is_issued_by(link.certificate, bundle)
 
     def introduce_as(self, identity: Identity) -> None:
-        """Sets the identity for new links. The caller must notify peers that are already linked."""
+        """Sets the identity sent on new connections. The caller must notify connected peers."""
         self._identity = identity
         for link in list(self._greeting):
-            link.close()  # It may have sent the old identity.
+            link.close()  # This unfinished handshake may have sent the old identity.
 
     def destroy(self) -> None:
-        """Ends every link and stops listening; may be called twice."""
+        """Closes every connection and stops listening. It is safe to call more than once."""
         self._call_only(())
         if self._watcher is not None:
             self._watcher.cancel()
@@ -279,7 +285,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     # Messages.
 
     def send(self, node: PeerNode, message: Message) -> bool:
-        """Sends a message or queues it; False if there is no link. Never blocks."""
+        """Sends or buffers a message without blocking. Returns False if the peer has no link."""
         if not self.outgoing(node, message):
             return True
         link = self._links.get(node.id)
@@ -349,7 +355,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             except (BlockingIOError, ConnectionError):
                 return
             except OSError as error:
-                # For example, out of file descriptors. Pause before accepting again.
+                # The process may be out of file descriptors, so pause before accepting again.
                 logger.warning("a connection could not be accepted: %s", error)
                 self._poller.unsubscribe(fd)
                 self._loop.call_later(WATCH_PERIOD_S, self._listen_again)
@@ -370,13 +376,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         link.start()
 
     def welcome(self, link: PeerLink, hello: Message) -> None:
-        """Checks a peer's hello, and then opens or closes the link."""
+        """Checks the hello with which a peer identifies itself, and accepts or closes the link."""
         fault = self._fault_of(link, hello)
         if fault is not None:
             if fault[0] is Refusal.OTHER_FOLDER:
-                # Send our hello before refusing. It says what the peer is known to have stored. A
-                # peer that runs on an older copy of its folder then detects its loss, and stops
-                # before any other node accepts it.
+                # Send this node's hello before refusing, because it includes what the peer is known
+                # to have stored. A peer that runs on an older copy of its data folder then detects
+                # its loss, and stops before any other node accepts it.
                 self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
             if self._tls is None or link.certified == self._name_of(hello["node_id"]):
@@ -423,7 +429,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         return own.expected is peer and own.incarnation == incarnation and own.is_alive()
 
     def refused_by(self, link: PeerLink, message: Message) -> None:
-        """Handles a peer's refusal. Raises NodeRemoved or FolderRefused, which end this node."""
+        """Handles a peer's refusal. May raise NodeRemoved or FolderRefused to stop this node."""
         reason, detail = message["reason"], message["detail"]
         self.refuse(link, Refusal.REFUSED_US, f"{reason}: {detail}")
         # Act on the refusal only if this node dialled the peer or has accepted its hello. On any
@@ -433,21 +439,24 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return
         if reason == Refusal.REMOVED.name and link.certified:
             raise NodeRemoved(self._identity.name.node_id)
-        if reason in ("WRONG_CLUSTER", "WRONG_PROTOCOL"):  # these mismatches are mutual
+        # These two reasons are symmetric: this node would refuse the peer for the same one.
+        if reason in ("WRONG_CLUSTER", "WRONG_PROTOCOL"):
             self._note_mismatch(peer.id, reason)
         if reason == Refusal.OTHER_FOLDER.name:
             self.on_refused(peer.id, f"that {detail}")
-        # `established` means that the peer belongs to an existing cluster. Older releases omit it.
-        # Assume it then only if the refusal is about different restores, because to a node on a new
-        # folder such a refusal proves that the peer was restored from a backup.
+        # `established` means that the peer has taken part in a cluster or was restored from a
+        # backup. Older releases omit the field. For them, assume it only if the refusal is about
+        # different restores: if this node's data folder is new, it must be the peer that was
+        # restored.
         established = message.get("established", reason in _OTHER_RESTORE)
         self._note_origin(peer.id, reason, established, detail)
 
     def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
         """Handles a refusal that shows the peer's cluster was created or restored separately.
 
-        It records the mismatch. If the peer is `established` (it has taken part in a cluster or was
-        restored), it also calls `on_refused`. Other refusals are ignored.
+        The mismatch is recorded for status reports. If the peer is `established` (it has taken part
+        in a cluster or was restored), `on_refused` is called too, which may stop this node.
+        Refusals for other reasons are ignored.
         """
         if reason in _OTHER_ORIGIN:
             self._note_mismatch(peer_id, reason)
@@ -479,7 +488,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         try:
             self._memory.remember_peer(peer.id, incarnation)
         except OSError as error:
-            # The record is still kept in memory. A full disk must not break the link.
+            # Only log the error, because a full disk must not break the connection. The peer's
+            # folder identity is still remembered in memory.
             logger.warning("cannot save the folder identity of node %s: %s", peer.id, error)
 
     def hello(self) -> Message:
@@ -514,8 +524,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:
             return Refusal.SECOND_NODE, f"{node_id!r} is this node's own id"
-        # With TLS, accept an unknown node unless its hello lists it as a founder, because it may
-        # have been added to the cluster while this node was down. Its certificate is checked below.
+        # A node that this one does not know may have been added to the cluster while this node was
+        # down. With TLS, accept it unless it claims to be a founder, as all founders are known. Its
+        # certificate is checked below.
         added = self._tls is not None and node_id not in (hello.get("members") or [node_id])
         if not added and node_id not in (*self._members, *self._members.founding.voters):
             return Refusal.UNKNOWN_NODE, repr(node_id)
@@ -528,7 +539,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         backup: str = hello.get("backup", "")
         rejoins = bool(hello.get("rejoining", False))
         if theirs and self._identity.rejoining and not self._identity.cluster and not rejoins:
-            # A joining node's new folder adopts the incarnation of the running cluster.
+            # This node is joining or rejoining on an empty data folder, so it adopts the cluster
+            # incarnation of the peer.
             self._memory.adopt_cluster(theirs, backup)
             self._identity = dataclasses.replace(self._identity, cluster=theirs, backup=backup)
         if theirs != self._identity.cluster and not (rejoins and not theirs):
@@ -582,7 +594,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return
         self.refusals[reason] += 1
         self._log_refusal(link, reason, detail)
-        if link.expected is not None:  # An incoming connection's claimed id is not trusted.
+        # Record the reason only for a peer that this node dialled, because the id that an incoming
+        # connection claims cannot be trusted.
+        if link.expected is not None:
             self._note_mismatch(link.expected.id, reason.name)
             if reason is Refusal.REFUSED_US and detail.endswith(_CERTIFICATE_ALERTS):
                 own = self._members.own.id
@@ -598,8 +612,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         link.close()
 
     def _log_refusal(self, link: PeerLink, reason: Refusal, detail: str) -> None:
-        # Limit repeated log lines per peer. An unidentified peer is keyed by its host, because its
-        # port varies. When a peer refuses this node, the key is the refusal's text.
+        # Log each reason at most once per peer in LOG_PERIOD_S. An unidentified peer is keyed by
+        # its host alone, because its port varies. A refusal of this node by a peer is keyed by the
+        # refusal's text instead.
         peer = link.node or link.expected
         who = link.host if peer is None else str(peer.id)
         if reason is Refusal.REFUSED_US:
@@ -610,7 +625,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             self._logged[who, reason] = (last, held_back + 1)
             return
         if len(self._logged) > 1000:
-            self._logged.clear()  # Bounds memory, at the cost of a few repeated lines.
+            self._logged.clear()  # This bounds memory, but may repeat a few log lines.
         self._logged[who, reason] = (now, 0)
         more = f" ({held_back} repeats suppressed)" if held_back else ""
         if reason is Refusal.REFUSED_US:
@@ -625,7 +640,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         )  # fmt: skip
 
     def on_first_message(self, link: PeerLink, peer: PeerNode) -> None:
-        """Handles the first message after the hello, which proves that the peer accepted us."""
+        """Handles a peer's first message after its hello, which proves it accepted this node."""
         link.confirmed = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
         # Acceptance by a rejoining peer proves nothing, because it has lost its record of this
@@ -647,11 +662,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def _watch(self) -> None:
         self._watcher = self._loop.call_later(WATCH_PERIOD_S, self._poller.call, self._watch)
-        # Close links with untrusted certificates one at a time, so that the others keep the quorum.
+        # Close links whose certificate is no longer trusted one at a time, so that the remaining
+        # links keep the quorum.
         if outdated := next((link for link in self._links.values() if link.outdated), None):
             outdated.close()
         now = self._loop.time()
-        # After an event loop stall, silence proves nothing, because messages may be waiting unread.
+        # After an event loop stall, do not check links for timeouts, because a peer that seems
+        # silent may have sent messages that are still unread.
         stalled = now - self._watched_at > 3 * WATCH_PERIOD_S
         self._watched_at = now
         if stalled:
@@ -727,7 +744,7 @@ def _shown(incarnation: str) -> str:
 
 
 def _ignore(node: PeerNode, what: object) -> None:
-    """The default callback, until the core sets its own."""
+    """Does nothing. It is the default for callbacks that `RaftCore` sets later."""
 
 
 def _listen(address: str) -> socket.socket:
