@@ -1,13 +1,13 @@
 """A helper process that calls fdatasync, so that the node's event loop does not block.
 
-Run by path, in isolated mode, with one end of a socket pair as standard input. Each message
-and each answer is one byte:
+The node runs this file as a script, in Python's isolated mode, with one end of a socket pair as its
+standard input. Each message and each answer is one byte:
 
     D   with two descriptors attached: the file to sync from now on, and its folder to sync once
     S   sync; answered by 0 when everything written before is durable, else by the errno
 
-It exits when the node closes its end of the socket or dies. Its last argument is the path of
-tocsin/_platform/files.py, the only part of the project that it loads.
+The helper exits when the node closes its end of the socket or dies. Its last argument is the path
+of tocsin/_platform/files.py, the only part of the project that it loads.
 """
 
 import contextlib
@@ -19,7 +19,8 @@ import sys
 
 
 def main() -> None:
-    # A terminal's signals go to the whole group; the node decides when this process ends.
+    # Ignore these signals, which may be sent to the whole process group, as Ctrl-C is. The helper
+    # must keep syncing until the node closes the socket.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     platform = runpy.run_path(sys.argv[-1])

@@ -2,7 +2,7 @@
 
 A backup is a snapshot file. A restored log starts far above the backup's last index, because log
 indexes are fencing tokens and the old cluster kept issuing them after the backup. The first index
-is the largest of the backup's index, a floor given by the operator, and the Unix time in seconds
+is the largest of the backup's index, a minimum given by the operator, and the Unix time in seconds
 times 2^20. Every node must start at the same index, so it is computed once and passed to each.
 """
 
@@ -23,7 +23,8 @@ from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
-# An upper bound on a cluster's log entries per second, averaged since 1970.
+# An upper bound on the rate at which a cluster appends log entries. The Unix time in seconds times
+# this number therefore exceeds every log index that was used before a restore.
 ENTRIES_PER_SECOND = 2**20
 # A suffix on the incarnation ID of a cluster that is restored with dispatch paused. Because it is
 # part of the ID, every node gets it, and nodes that disagree about it refuse each other.
@@ -34,7 +35,9 @@ def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
     """Verifies every checksum in a backup, and returns its description.
 
     Raises:
-        SnapshotDamaged, OSError; WrongDataDir: it belongs to another cluster.
+        SnapshotDamaged: the backup is corrupt.
+        WrongDataDir: the backup belongs to another cluster.
+        OSError: the file could not be read.
     """
     files = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
     found = files.inspect(backup)
@@ -44,7 +47,10 @@ def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
 
 
 def restored_index(backup: Snapshot, *, floor: int, unix_s: int) -> int:
-    """The first log index of a restored cluster; see the module docstring."""
+    """Returns a restored cluster's first log index, above any that the old cluster can have used.
+
+    Log indexes are fencing tokens, so they must not repeat. `floor` is the operator's minimum.
+    """
     return max(backup.at, floor, unix_s * ENTRIES_PER_SECOND)
 
 
@@ -57,7 +63,8 @@ def new_incarnation(backup: Snapshot) -> str:
     """Creates the ID of a restored cluster, which all its nodes must share.
 
     It has 32 hex digits: 12 random ones, the backup's fingerprint, and a checksum of both. The
-    checksum distinguishes it from a name that an operator or an older release chose.
+    checksum distinguishes such an ID from one that an operator or an older release chose, which
+    contains no fingerprint.
     """
     return _with_checksum(secrets.token_hex(6) + fingerprint(backup))
 
@@ -116,17 +123,20 @@ def restore(
     The folder is built under a temporary name, and renamed once all of it is durable.
 
     Args:
-        data_dir: empty, or not there yet.
-        at: `restored_index`, the same on every node.
-        incarnation: `new_incarnation`, the same on every node.
-        forbid_downgrade: the backup's state is too new for release 0.1.0.
+        data_dir: the folder to create. It must be empty or not exist.
+        at: the first log index, from `restored_index`. It must be the same on every node.
+        incarnation: the ID from `new_incarnation`. It must be the same on every node.
+        forbid_downgrade: whether to make release 0.1.0 refuse the folder, because the backup's
+            state is too new for it.
 
     Returns:
         The snapshot that the node will start from.
 
     Raises:
         WrongDataDir: the folder holds data, or the backup is of another cluster.
-        SnapshotDamaged, OSError; DataDirInUse: a node runs on the folder.
+        SnapshotDamaged: the backup is corrupt.
+        DataDirInUse: another process has locked the folder.
+        OSError: a file could not be read or written.
     """
     found = inspect(backup, cluster_id=cluster_id)
     if at < found.at:
@@ -163,13 +173,13 @@ def make_folder(
 
     Args:
         backup: the fingerprint of the backup that the chunks come from.
-        complete: adds files to the folder before it is renamed.
+        complete: called with the temporary folder, to add files before it gets its final name.
     """
     if data_dir.exists() and any(data_dir.iterdir()):
         raise WrongDataDir(f"data folder {data_dir} is not empty; restore into an empty one")
     making = data_dir.with_name(data_dir.name + ".restoring")
     if making.exists():
-        shutil.rmtree(making)  # left by an interrupted restore
+        shutil.rmtree(making)  # An interrupted restore left this folder behind.
     folder = DataDir.claim(
         making,
         cluster_id=cluster_id,

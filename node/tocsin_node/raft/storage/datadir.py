@@ -33,7 +33,8 @@ IDENTITY_NAME = "identity.json"
 JOURNAL_NAME = "journal"
 SNAPSHOTS_NAME = "snapshots"
 PEERS_NAME = "peers.json"
-# Format 2 has the same fields. It only keeps release 0.1.0 from opening the folder.
+# The versions of the identity file. Format 2 has the same fields as format 1, and exists only so
+# that release 0.1.0 refuses to open the folder.
 IDENTITY_FORMATS = (1, 2)
 
 logger = logging.getLogger(__name__)
@@ -57,7 +58,7 @@ class Incarnation:
 class DataDir:
     """A locked data folder, permanently bound to one node id, cluster id and set of founders.
 
-    The lock is a kernel lock on an open file, so it ends with the process, however that ends.
+    The lock is a kernel lock on an open file, so it is released when the process exits or dies.
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class DataDir:
 
     @property
     def cluster_incarnation(self) -> str:
-        """The ID that each restore from a backup changes; empty if there has been no restore."""
+        """The cluster's incarnation ID, which each restore changes; empty if never restored."""
         return str(self._identity.get("cluster_incarnation", ""))
 
     @property
@@ -123,16 +124,18 @@ class DataDir:
         """Locks the folder, creating it on the first start.
 
         Args:
-            members: ids of the cluster's founders. If empty, a later start records them.
+            members: ids of the cluster's founders. If none are given, as in a restore, the first
+                start that gives them records them.
             cluster_incarnation, backup: recorded in a new folder that is restored from a backup.
-            rejoin: this folder replaces a lost one. It must be empty, or come from a start without
-                `rejoin` that never voted or acknowledged an entry.
+            rejoin: whether this folder replaces a lost one. The folder must be empty or already
+                rejoining, or its node must never have voted or acknowledged an entry.
             first_index: the first log index of a new folder.
             shard_id: the shard that the folder belongs to.
 
         Raises:
-            DataDirInUse: another node process holds it.
-            WrongDataDir: it is unusable, or belongs to another node, cluster or set of founders.
+            DataDirInUse: another node process has locked the folder.
+            WrongDataDir: the folder is unusable, or belongs to another node, cluster or set of
+                founders.
         """
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -171,14 +174,14 @@ class DataDir:
             raise
 
     def peer(self, node_id: str) -> Incarnation | None:
-        """Returns the folder and start that a peer last connected with; None if it never has."""
+        """Returns the folder ID and start count that a peer last connected with, if any."""
         return self._peers.get(node_id)
 
     def remember_peer(self, node_id: str, met: Incarnation) -> None:
-        """Durably records the folder and start that a peer has connected with.
+        """Durably records the folder ID and start count that a peer has connected with.
 
         Raises:
-            OSError: it could not be written.
+            OSError: the record could not be written.
         """
         self._peers[node_id] = met
         kept = {
@@ -192,7 +195,8 @@ class DataDir:
 
     def confirm(self) -> None:
         """Records that every other founder has accepted this folder. Raises OSError."""
-        self._identity["new"] = False  # Set first, so that it applies even if the write fails.
+        # Change the flag in memory first, so that it takes effect even if the write fails.
+        self._identity["new"] = False
         self._keep()
 
     def mark_refused(self, reason: str) -> None:
@@ -238,7 +242,8 @@ def reading(path: Path) -> Iterator[dict[str, Any]]:
     file = path / IDENTITY_NAME
     with contextlib.ExitStack() as stack:
         try:
-            with contextlib.suppress(FileNotFoundError):  # A copy may lack the empty file.
+            # A copied folder may lack the lock file, which is empty.
+            with contextlib.suppress(FileNotFoundError):
                 lock(stack.enter_context((path / LOCK_NAME).open("rb")).fileno(), wait=False)
             found = _read_json(file)
         except BlockingIOError:
@@ -263,7 +268,7 @@ def is_new(path: Path) -> bool:
 
 
 def is_unused(path: Path) -> bool:
-    """Whether a stopped node's folder is new, and has never voted or stored an entry."""
+    """Whether a stopped node's folder is new (see `is_new`) and holds no term, vote or entry."""
     return is_new(path) and is_untouched(path / JOURNAL_NAME)
 
 
@@ -289,7 +294,10 @@ def forget_refusal(path: Path) -> None:
 
 
 def _peek(path: Path) -> dict[str, Any]:
-    """Returns a folder's identity, or {} if it is unreadable. `DataDir.claim` reports the error."""
+    """Returns the contents of a folder's identity file, or {} if the file cannot be read.
+
+    It raises nothing, because `DataDir.claim` reports an unreadable file later.
+    """
     try:
         found = _read_json(path / IDENTITY_NAME)
     except (OSError, ValueError):
@@ -308,9 +316,9 @@ def _check_shard(path: Path, shard_id: int) -> None:
 def _clear_if_unused(path: Path, *, cluster_id: str, node_id: str) -> None:
     """Empties a folder whose node has never voted or stored an entry.
 
-    A node that lost its folder and starts without `rejoin` is refused by its peers. The files from
-    that start must not block the next one, with `rejoin`. After a crash at any step, calling this
-    again completes the work.
+    A node that lost its folder and starts without `rejoin` creates files there before its peers
+    refuse it. Those files must not prevent a later start with `rejoin`, which needs an empty
+    folder. After a crash at any step, calling this function again completes the work.
     """
     file = path / IDENTITY_NAME
     found = _peek(path)
@@ -344,7 +352,10 @@ def _clear_if_unused(path: Path, *, cluster_id: str, node_id: str) -> None:
 def _identify(
     path: Path, *, cluster_id: str, node_id: str, members: list[str], made: dict[str, Any]
 ) -> tuple[Incarnation, dict[str, Any]]:
-    """Checks the identity file, or creates it from `made`, and counts this start."""
+    """Checks the identity file, or creates it with the fields in `made`, and counts this start.
+
+    Returns the `Incarnation` of this start and the file's new contents.
+    """
     wanted: dict[str, Any] = {"cluster_id": cluster_id, "node_id": node_id}
     file = path / IDENTITY_NAME
     try:
@@ -418,7 +429,7 @@ def _checksum(line: bytes) -> bytes:
 
     The checksum is not a JSON key, because older releases copy unknown keys when they rewrite a
     file, which would leave a wrong checksum after a downgrade. Trailing whitespace is safe, because
-    those releases drop it when they rewrite the file.
+    those releases ignore it when they read the file and drop it when they rewrite it.
     """
     return f"{zlib.crc32(line):032b}".replace("0", " ").replace("1", "\t").encode()
 

@@ -76,7 +76,7 @@ class Disk:
         files.sync_folder(path)
 
     def free_bytes(self, path: Path) -> int:
-        """Room left for this process on the file system that holds a path."""
+        """Returns the bytes available to this process on the file system that holds `path`."""
         found = os.statvfs(path)
         return found.f_bavail * found.f_frsize
 

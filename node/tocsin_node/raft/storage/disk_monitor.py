@@ -1,4 +1,4 @@
-"""Manages the journal's disk space: the reserve, retries on a full disk, and the next segment."""
+"""Watches free disk space, retries journal writes on a full disk, and preallocates segments."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from tocsin_node.raft.errors import DiskFull
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.reserve import DiskReserve
 
-# On a full disk: the interval between write attempts, and how long until a leader steps down.
+# While the disk is full, a journal write is retried every BLOCKED_RETRY_S, and a leader steps down
+# after BLOCKED_LEADER_S.
 BLOCKED_RETRY_S = 0.2
 BLOCKED_LEADER_S = 0.5
 
@@ -22,7 +23,7 @@ class DiskMonitor:
     """Flushes the journal and monitors the free space of one member's disk.
 
     Args:
-        kick: schedules a pass of the engine.
+        kick: wakes the engine, which then calls `flush` again.
         on_stuck: called repeatedly once the disk has been full for `BLOCKED_LEADER_S`.
     """
 
@@ -49,26 +50,30 @@ class DiskMonitor:
 
     @property
     def low(self) -> bool:
-        """Whether the disk is down to its reserve."""
+        """Whether the disk is full, or so low on space that user writes are refused."""
         return self._journal.blocked or self._reserve.low
 
     def check_space(self, *, reserved: bool) -> None:
-        """Raises DiskFull unless a proposal may be written; `reserved` ones may use the reserve."""
+        """Raises DiskFull if the disk is full, or if it is low and the write is not `reserved`."""
         if self._journal.blocked:
             raise DiskFull(f"the disk of node {self._id} is full; {self._reserve.describe()}")
         if self._reserve.low and not reserved:
             raise DiskFull(f"node {self._id} is low on disk space; {self._reserve.describe()}")
 
     def check(self) -> None:
-        """Syncs the watermark, checks free space and prepares a segment. Call it periodically."""
+        """Does the periodic disk work.
+
+        It syncs the file that records how far the journal is durable (the watermark), checks free
+        space, and preallocates the next journal segment if that is due.
+        """
         syncing = self._syncing_watermark
         if self._journal.watermark.dirty and (syncing is None or syncing.done()):
             self._syncing_watermark = self._loop.run_in_executor(
                 self._file_thread, self._sync_watermark
             )
         if self._journal.blocked:
-            # A write has failed for lack of space. Allocate nothing, even if the file system
-            # reports free space.
+            # A journal write has failed for lack of space, so allocate neither the reserve file nor
+            # the next segment, even if the file system reports free space.
             return
         try:
             self._reserve.check()
@@ -114,7 +119,8 @@ class DiskMonitor:
             self._reserve.release()
         except OSError as error:
             logger.error("%s: cannot release raft.disk_reserve: %s", self._id, error)
-        self._flush_tried = 0.0  # Retry at once, because releasing the reserve may have made room.
+        # Retry the write at once, because deleting the reserve file may have made room.
+        self._flush_tried = 0.0
         self._kick()
 
     def _make_spare(self) -> None:
@@ -132,5 +138,5 @@ class DiskMonitor:
         error = made.exception()
         if error is None:
             self._journal.give_spare(made.result())
-        else:  # The journal creates the segment itself when it needs it.
+        else:  # A failure is harmless, because the journal creates the segment when it needs it.
             logger.warning("%s: cannot preallocate the next journal segment: %s", self._id, error)

@@ -1,7 +1,7 @@
-"""Chooses the journal entries whose payloads leave memory, and records where they are on disk.
+"""Chooses the log entries whose payloads are dropped from memory, and locates them on disk.
 
-The log is kept back to the older of two snapshots, which can be hundreds of megabytes. Once an
-entry is applied, only a follower that lags needs its payload.
+A node keeps two snapshots and every log entry since the older one, which can add up to hundreds of
+megabytes. Once an entry is applied, only a follower that lags needs its payload.
 """
 
 from __future__ import annotations
@@ -11,8 +11,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-RECORD_BYTES_MIN = 1024  # smaller records stay in memory, as a disk read would cost more
-# This many bytes of the newest queued records stay in memory, for followers that lag.
+# Records below this size always stay in memory, because reading one back from disk would cost more
+# than the memory is worth.
+RECORD_BYTES_MIN = 1024
+# The newest evictable records stay in memory up to this total size, so that a follower that lags
+# slightly causes no disk reads.
 RESIDENT_BYTES = 1024 * 1024
 
 

@@ -3,7 +3,7 @@
 This module is the writer. The format is in records.py, and reading it at startup in recovery.py.
 Records are buffered in memory and written as a group, with one write and one fdatasync.
 
-Space is allocated before each write, so a full disk is detected between groups. The buffered
+Space is allocated before each write, so a full disk never leaves a group half written. The buffered
 records then wait and nothing is acknowledged (`blocked`). The end of each segment is reserved so
 that a vote can still be written. Another thread can preallocate the next segment (`make_spare`).
 
@@ -30,11 +30,13 @@ from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 
-# Limits on the entries that `journal[a:b]` returns, which keep messages and engine passes short.
+# A slice `journal[a:b]` is cut off at about this many entries or bytes. That keeps each message to
+# a follower small, and each round of applying entries short.
 SLICE_ENTRIES_MAX = 1024
 SLICE_BYTES_MAX = 64 * 1024
 
-# Reserved at the end of each segment, so that terms and votes can be written on a full disk.
+# This many bytes are reserved at the end of each segment, so that terms and votes can still be
+# written when the disk is full.
 TERM_ROOM_BYTES = 4096
 SPARE_NAME = "spare.tmp"
 
@@ -43,7 +45,7 @@ FIRST_INDEX = 1
 
 logger = logging.getLogger(__name__)
 
-LogEntry = tuple[bytes, int, int]  # bytes, index, term: PySyncObj's order
+LogEntry = tuple[bytes, int, int]  # (payload, index, term), as PySyncObj stores an entry
 
 
 class Journal:
@@ -75,7 +77,8 @@ class Journal:
         self._seq = 0
         self._durable_seq = 0
         self._durable_index = 0
-        # The last change (by `_seq`) and the last log index that the sync in progress covers.
+        # What the sync in progress will make durable: the `_seq` number of the last change, and the
+        # last log index. None if no sync is in progress.
         self._in_flight: tuple[int, int] | None = None
         self._failed = False
         self._blocked = False
@@ -103,12 +106,12 @@ class Journal:
         snapshot: Base | None = None,
         first_index: int = FIRST_INDEX,
     ) -> Journal:
-        """Reads all segments, repairs a torn tail, and makes what was read durable.
+        """Reads all segments, discards an incomplete last write, and syncs what was read.
 
         Args:
             syncer: syncs in the background; without one, `flush` blocks. The caller closes it.
-            snapshot: the newest snapshot. If the log ends before it, or has another term at its
-                index, the log is discarded and restarts at the snapshot.
+            snapshot: the index and term of the newest snapshot. If the log ends before it, or has
+                another term at its index, the log is discarded and restarts at the snapshot.
             first_index: where the log of a new folder starts.
 
         Raises:
@@ -157,7 +160,10 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        """The index of the log's base. Only the entries after it are stored."""
+        """The index of the last compacted entry, or of a new log's initial placeholder.
+
+        Only the entries after this index are stored.
+        """
         return self._entries[0][1]
 
     @property
@@ -173,7 +179,7 @@ class Journal:
         return self._entries[-1][1] if self._entries else 0
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry at a log index, the base included; None if this log has none there."""
+        """Returns the term at a log index from `first_index` to `last_index`; otherwise None."""
         if not self._entries:
             return None
         position = index - self._entries[0][1]
@@ -187,7 +193,8 @@ class Journal:
         If the disk is full, it writes nothing and the journal becomes `blocked`.
 
         Raises:
-            JournalFailed: permanent, because the file's contents are unknown after a failed write.
+            JournalFailed: the write failed. The journal is then unusable, because the file's
+                contents are unknown.
         """
         if self._syncer is None:
             self.sync()
@@ -203,7 +210,8 @@ class Journal:
         """Returns whether the sync in progress has finished, and if so advances `durable_index`.
 
         Raises:
-            JournalFailed: the sync failed or the helper process exited. This is permanent.
+            JournalFailed: the sync failed or the process that runs syncs exited. The journal is
+                then unusable.
         """
         if self._syncer is None:
             return False
@@ -219,7 +227,8 @@ class Journal:
 
         Raises:
             JournalFull: the disk is full. The changes stay buffered, and the journal is usable.
-            JournalFailed: permanent, because the file's contents are unknown after a failed sync.
+            JournalFailed: the write or sync failed. The journal is then unusable, because the
+                file's contents are unknown.
         """
         if self._failed:
             raise JournalFailed("the journal is unusable after an earlier failure")
@@ -272,10 +281,10 @@ class Journal:
         self._unreadable_index = 0
 
     def compact(self, index: int) -> list[Path]:
-        """Forgets entries below an index, which becomes the base.
+        """Drops the entries up to `index`, which becomes `first_index` and keeps only its term.
 
         Args:
-            index: applied here, and covered by a snapshot that is durable.
+            index: a log index that this node has applied and that a durable snapshot covers.
 
         Returns:
             The obsolete segments, oldest first. The caller may delete them later, in that order.
@@ -290,13 +299,13 @@ class Journal:
         return useless
 
     def replace(self, base: Base) -> list[Path]:
-        """Discards the whole log, and restarts it at the `base` of a durable snapshot.
+        """Discards the whole log, and restarts it at `base`, a durable snapshot's last entry.
 
         Returns:
             The obsolete segments, as for `compact`.
 
         Raises:
-            JournalFailed: as `sync`.
+            JournalFailed: the disk is full, or a write or sync failed.
         """
         self.sync()
         self._entries[:] = [(fmt.PLACEHOLDER, *base)]
@@ -320,7 +329,7 @@ class Journal:
         self.watermark.close()
         self._failed = True
 
-    # What PySyncObj calls.
+    # The methods that PySyncObj calls.
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         if idx != self._entries[-1][1] + 1:
@@ -329,7 +338,7 @@ class Journal:
         self._change(fmt.TYPE_ENTRY, idx, term, command)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803
-        """Removes entries from a position (not an index) of the log to its end."""
+        """Removes the entries from list position `entryFrom` (not a log index) to the end."""
         if entryFrom >= len(self._entries):
             return
         if entryFrom < 1:
@@ -353,8 +362,8 @@ class Journal:
         entries: list[LogEntry] = []
         size = 0
         for position in range(start, min(stop, start + SLICE_ENTRIES_MAX)):
-            # Apply the size limit only after two entries, because PySyncObj takes a slice to test
-            # whether a second entry exists.
+            # Apply the size limit only after two entries. PySyncObj takes a slice to test whether a
+            # second entry exists, and must get it even if the first is large.
             if len(entries) >= 2 and size >= SLICE_BYTES_MAX:
                 break
             entries.append(self._entry(position))
@@ -499,7 +508,10 @@ class Journal:
             self.watermark.sync()
 
     def _advance_watermark(self) -> bool:
-        """Moves the watermark to the last record; returns whether that is in a new segment."""
+        """Records in the watermark file that everything written so far has been synced.
+
+        Returns whether the watermark has moved into a new segment.
+        """
         number, _, allocated = self.watermark.value
         is_new = number != self._segments[-1].number
         if is_new or self.watermark.fd < 0:
@@ -509,16 +521,20 @@ class Journal:
         return is_new
 
     def _finish_in_flight(self, syncer: Syncer) -> bool:
-        """Handles a completed sync; returns False if the watermark still has to be synced."""
+        """Marks what a completed background sync covered as durable, and returns True.
+
+        After the first sync of a new segment, it instead starts a sync of the watermark file (the
+        record of how far the journal is synced) and returns False.
+        """
         assert self._in_flight is not None, "the syncer answered without a request"
         try:
             if self._syncing_watermark:
                 self._syncing_watermark = False
                 syncer.attach(self._fd, self._folder)
             elif self._advance_watermark():
-                # Sync the watermark before acknowledging anything in a new segment. Only a
-                # watermark that names the segment lets a later start notice that the file is
-                # missing.
+                # Sync the watermark file before acknowledging anything in a new segment. If the
+                # segment's file is lost, a later start can notice that only because the watermark
+                # holds the segment's number.
                 self._syncing_watermark = True
                 syncer.attach(self.watermark.fd, self._folder)
                 syncer.request()
@@ -605,8 +621,9 @@ class Journal:
         log.check_start(snapshot)
         self._written = Base(self.last_index, self._entries[-1][2])
         if self._fd < 0:
-            # A restored folder has no term record yet. The current term must not be below the last
-            # entry's, because elections rely on terms never decreasing along a log.
+            # A folder restored from a backup has no term record yet, so take the term from the last
+            # entry. The current term must not be below that, because elections rely on terms never
+            # decreasing along a log.
             self._term = max(self._term, self._entries[-1][2])
             self._start_segment(replaced=not self._segments)
             self._sync_file()
@@ -617,8 +634,9 @@ class Journal:
         if snapshot is not None:
             self._snapshot_index = snapshot.at
             if self.term_at(snapshot.at) != snapshot.term:
-                # Either a crash interrupted a snapshot install, or the snapshot covers entries that
-                # others committed and this node applied before it had synced them.
+                # The log does not contain the snapshot's last entry. Either a crash interrupted the
+                # installation of a snapshot, or this node applied entries that the other nodes had
+                # committed, took a snapshot, and crashed before it had synced those entries.
                 logger.warning(
                     "journal %s ends at entry %d; replacing it with the snapshot at entry %d",
                     self._folder, self.last_index, snapshot.at,
@@ -626,10 +644,10 @@ class Journal:
                 for path in self.replace(snapshot):
                     self._disk.remove(path)
             elif self._entries[0][2] == fmt.UNKNOWN_TERM:
-                # The log was truncated to a point in a segment that has since been deleted, so
-                # recovery could not find the term of the log's base. Compacting makes the
-                # snapshot's entry, whose term is known, the base. The journal no longer tracks the
-                # segments that `compact` returns, so delete them here. Otherwise they would outlive
+                # The term at `first_index` is unknown, because the log was truncated to a point in
+                # a segment that has since been deleted. Compact the log so that it starts at the
+                # snapshot's last entry, whose term is known. Also delete the segments that
+                # `compact` returns, because the journal no longer tracks them: they would outlive
                 # later segments, and a later start would find a gap.
                 for path in self.compact(snapshot.at):
                     self._disk.remove(path)
@@ -640,7 +658,7 @@ class Journal:
     def _continue_segment(
         self, path: Path, seed: int, head_bytes: int, file_bytes: int, torn: str
     ) -> None:
-        """Opens the last segment for writing, and discards a torn tail."""
+        """Opens the last segment for writing, and discards an incomplete write at its end."""
         if torn:
             logger.warning(
                 "journal file %s: discarding an incomplete write at byte %d", path, self._size

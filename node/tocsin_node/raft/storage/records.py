@@ -21,16 +21,19 @@ from typing import NamedTuple
 from tocsin_node.raft.errors import JournalDamaged
 
 FORMAT_VERSION = 2
-PLACEHOLDER = b"\x01"  # PySyncObj's no-op; stands in for the compacted entry at the log's start
+# PySyncObj's no-op entry. It stands in for the last compacted entry, at the start of the log.
+PLACEHOLDER = b"\x01"
 
 HEADER = struct.Struct("<IIIBBQQH")
-# Format version, segment number, checksum seed, bytes used in the segment before, whether the log
-# was replaced at this point, index and term of the last entry before.
+# The fields of a segment's first record: the format version, the segment number, the checksum seed,
+# the bytes used in the previous segment, whether earlier segments are obsolete, and the index and
+# term of the last entry before this segment.
 SEGMENT = struct.Struct("<IQIQBQQ")
 _MARK = 0xC51A
 _MARK_BYTES = struct.pack("<H", _MARK)
-# The marker ends the header, so the disk sector that holds the end of a written header is never all
-# zero. `is_torn` takes an all-zero sector as one that was never written.
+# The non-zero marker is the last field of a record's header, so the disk sector that holds the end
+# of a written header is never all zero. `is_torn` relies on that when it treats an all-zero sector
+# as never written.
 _MARK_OFFSET = 30
 GROUP_START = 1
 _SECTOR_BYTES = 512
@@ -151,5 +154,5 @@ def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
 
 
 def is_blank(data: bytes, offset: int) -> bool:
-    """Whether only zeros follow: room that was allocated and never written."""
+    """Whether `data` is all zeros from `offset` on, like space that was never written."""
     return data.count(0, offset) == len(data) - offset

@@ -1,11 +1,14 @@
-"""Reads the journal at startup, and tells a torn tail from damage. Changes no file.
+"""Reads the journal at startup, and tells an unfinished (torn) last write from damage.
 
-A valid record that starts a group proves that everything before it was durable. So:
+This module changes no file. Records are written in groups, each only after the previous group was
+synced. A valid record that starts a group therefore proves that everything before it was durable.
+The rules are:
 
 - the log ends where only zeros follow to the end of the file;
 - a record is torn if the file ends inside it or a whole 512-byte sector of it is still zero, and no
   later record starts a group; only the last segment may end with a torn record;
-- any other invalid record is damage, and so is a log that ends before its watermark (watermark.py).
+- any other invalid record is damage, and so is a log that ends before the position that the
+  watermark file records as synced (watermark.py).
 """
 
 from __future__ import annotations
@@ -70,7 +73,7 @@ class Recovery:
         raise JournalDamaged(path, 0, f"{entries} are in no segment and in no snapshot: {cause}")
 
     def _check_end(self, path: Path, *, end: int, size: int, torn: str) -> None:
-        """Rejects a segment whose valid records end where no crash could have left them.
+        """Raises JournalDamaged if a segment's valid records end earlier than a crash explains.
 
         Args:
             torn: why the bytes at `end` are not a record; empty if only zeros follow.
@@ -141,8 +144,9 @@ class Recovery:
                 0,
                 f"the segment before it holds {self.size} bytes of records, not {head.used_before}",
             )
-        # If the log was truncated to a point in a deleted segment, the term of the log's base is
-        # unknown. If no entry has been added since, this segment's header supplies that term.
+        # If the log was truncated to a point in a deleted segment, the term of the entry at which
+        # it now starts is unknown. If no entry has been added since, this segment's header supplies
+        # that term.
         lacks_term = [entry[1:] for entry in self.entries[:2]] == [
             (head.written.at, fmt.UNKNOWN_TERM)
         ]

@@ -2,8 +2,8 @@
 
 User writes stop when less than `raft.disk_min_free` is free. The node then deletes a preallocated
 file of `raft.disk_reserve` bytes, so that existing runs can finish even if the disk filled at once.
-User writes resume when the minimum plus twice the reserve is free: one reserve is for allocating
-the file again, and the other keeps free space clear of the minimum afterwards.
+User writes resume when the minimum plus twice the reserve is free: allocating the file again takes
+one reserve, and the second is a margin so that writes do not stop again at once.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class DiskReserve:
         if not self.low:
             logger.error("data folder %s: the disk is full; releasing the reserve", self._folder)
         self.low = True
-        self._give_up()  # The file may be from an earlier start.
+        self._give_up()  # Delete the file even if an earlier process, not this one, created it.
         self._free_bytes = self._disk.free_bytes(self._folder)
 
     def _take(self) -> None:

@@ -3,7 +3,8 @@
 A file has a magic string, a header, the chunks and a footer. The header and each chunk are preceded
 by their length and CRC-32. The footer holds the number of chunks, their digest and its own CRC-32.
 A file gets its final name only once it is durable, so an invalid file is damaged, never unfinished.
-Two snapshots are kept, with the journal back to the older, so a damaged newest one loses no data.
+A node keeps two snapshots and every log entry since the older one, so it loses no data if the newer
+one is damaged.
 """
 
 from __future__ import annotations
@@ -51,11 +52,14 @@ class Captured(Protocol):
     def copy_on(self) -> bool:
         """Copies the next small part, on the event loop. Returns False once the copy is complete.
 
-        No entry is applied until then.
+        No log entry is applied until the copy is complete.
         """
 
     def chunks(self) -> Iterator[bytes]:
-        """Yields the state in bounded chunks, equal for equal states. Any thread may call it."""
+        """Yields the encoded state in chunks of bounded size. Any thread may call it.
+
+        Equal states must yield identical chunks, because members compare hashes of them.
+        """
 
 
 class SnapshotHooks(Protocol):
@@ -69,10 +73,13 @@ class SnapshotHooks(Protocol):
     def form(self) -> int: ...
 
     def capture(self) -> Captured:
-        """On the event loop: starts an incremental copy of the state at the applied index."""
+        """Starts an incremental copy of the state at the applied index. Runs on the event loop."""
 
     def restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """Builds a state in another thread. Returns a callback that installs it on the loop."""
+        """Builds a state from the chunks, in the snapshot thread.
+
+        Returns a callback that makes it the live state, to be called on the event loop.
+        """
 
 
 @dataclass(frozen=True)
@@ -82,8 +89,8 @@ class Snapshot:
     Attributes:
         at, term: log index and term of the last entry it holds.
         digest: a hash of its chunks; equal for equal states.
-        configuration: the membership at that entry; None if it is still the founding one, and in a
-            backup.
+        configuration: the member list as of that entry. It is None if the members have never
+            changed, and always None in a backup.
     """
 
     path: Path
@@ -116,7 +123,10 @@ class SnapshotStore:
 
     @classmethod
     def of_file(cls, path: Path) -> SnapshotStore:
-        """A store that reads a backup of any cluster. Raises RaftError or OSError."""
+        """Returns a store for reading the backup at `path`, whichever cluster it belongs to.
+
+        Raises RaftError or OSError.
+        """
         store = cls(path.parent, cluster_id="", disk=READ_ONLY)
         with path.open("rb") as file:
             if file.read(len(_MAGIC)) != _MAGIC:
@@ -129,12 +139,13 @@ class SnapshotStore:
         return self._cluster_id
 
     def load(self) -> list[Snapshot]:
-        """The complete snapshots, newest first; removes what a crash left unfinished.
+        """Returns the complete snapshots, newest first, and deletes unfinished files.
 
         Only header and footer are checked here; `read` checks the rest.
 
         Raises:
-            SnapshotDamaged, OSError; WrongDataDir: a file belongs to another cluster.
+            SnapshotDamaged, OSError: there are snapshot files, but none can be read.
+            WrongDataDir: a file belongs to another cluster.
         """
         self._disk.make_folder(self._folder)
         found = []
@@ -170,7 +181,7 @@ class SnapshotStore:
             path: the destination of a backup; by default the file goes into the snapshot folder.
 
         Raises:
-            OSError: existing snapshots are unchanged.
+            OSError: the file could not be written. Existing snapshots are unchanged.
         """
         temporary = self._folder / "writing.tmp"
         if path is not None:
@@ -178,7 +189,7 @@ class SnapshotStore:
         try:
             fd = self._disk.create(temporary)
         except FileNotFoundError:
-            self._disk.make_folder(self._folder)  # It was deleted while the node ran.
+            self._disk.make_folder(self._folder)  # The folder was deleted while the node ran.
             fd = self._disk.create(temporary)
         try:
             digest = self._write(fd, base, chunks, configuration)
@@ -202,7 +213,7 @@ class SnapshotStore:
             yield from self._read(fd, snapshot.path)
 
     def decode(self, snapshot: Snapshot, build: Callable[[Iterator[bytes]], T]) -> T:
-        """Calls `build` with the chunks, and checks the whole file even if it stops early.
+        """Returns `build(chunks)`, and verifies the whole file even if `build` stops early.
 
         Raises:
             SnapshotDamaged, OSError.
@@ -212,8 +223,8 @@ class SnapshotStore:
         try:
             built = build(chunks)
         except msgspec.DecodeError:
-            # Read the rest first: a zeroed range passes the chunk checksums, and only the final
-            # digest shows that it is damage.
+            # Read the rest of the file first, which raises SnapshotDamaged if the cause is damage.
+            # A range of zeros passes the chunk checksums, so only the final digest reveals it.
             deque(chunks, maxlen=0)
             raise
         deque(chunks, maxlen=0)
@@ -323,7 +334,8 @@ class SnapshotStore:
         try:
             yield fd
         except OSError as error:
-            error.filename = str(path)  # An error from a descriptor names no file.
+            # Add the path, because an error from a call on a descriptor does not name the file.
+            error.filename = str(path)
             raise
         finally:
             self._disk.close(fd)
@@ -396,7 +408,7 @@ class Incoming:
         return self.received_bytes == self.size_bytes
 
     def add(self, offset: int, data: bytes) -> None:
-        """Appends a chunk. One at the wrong offset is ignored; the leader will resend it."""
+        """Appends a chunk, or ignores it if its offset is wrong. The leader then resends it."""
         if offset == self.received_bytes and offset + len(data) <= self.size_bytes:
             self._disk.write(self._fd, data, offset)
             self.received_bytes += len(data)

@@ -2,8 +2,9 @@
 
 A sync error or the helper's exit is fatal, because the disk's contents are then unknown.
 
-The helper is a process because a thread returning from a system call would wait for the GIL
-whenever the loop is busy. The helper is started by path and never forked from the node.
+The helper is a process, not a thread, because a thread that returns from a system call would wait
+for the GIL whenever the event loop is busy. It runs as a script in a new interpreter, not as a fork
+of the node.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class Syncer(Protocol):
     """Syncs files for the journal, one request at a time."""
 
     def attach(self, fd: int, folder: Path) -> None:
-        """Sets the file that later requests sync. The first of them also syncs its folder."""
+        """Sets the file that later requests sync. The next request also syncs `folder`."""
 
     def request(self) -> None:
         """Asks for a sync of all that has been written to the attached file."""
@@ -41,7 +42,7 @@ class Syncer(Protocol):
         """A descriptor that becomes readable when a sync completes; -1 if there is none."""
 
     def close(self) -> None:
-        """Ends the helper. A request that is under way may or may not be carried out."""
+        """Stops the syncer. A sync that is in progress may or may not complete."""
 
 
 class ProcessSyncer:

@@ -1,9 +1,10 @@
 """The journal's watermark: a small file that records how far the journal has been synced.
 
 A journal that lost its last records looks like one that never had them. The watermark tells the two
-apart. It is written only after the sync that it describes, so every version of it is a true lower
-bound, including one left behind by a power failure or by a release that ignores the file. That is
-why a commit writes it but need not sync it. See docs/internals/storage.md.
+apart. It is written only after the sync that it describes, so it never claims more than is durable,
+even if it is out of date after a power failure or a run of a release that ignores the file. That is
+why each journal sync updates the watermark file but need not sync that file too. See
+docs/internals/storage.md.
 """
 
 from __future__ import annotations
@@ -69,7 +70,10 @@ class WatermarkFile:
         self.value = found or self.value
 
     def write(self, mark: Watermark) -> None:
-        """The first call replaces the file durably; later calls overwrite it without a sync."""
+        """Writes `mark` to the watermark file.
+
+        The first call replaces the file durably. Later calls overwrite it without a sync.
+        """
         if self.fd >= 0:
             self._disk.write(self.fd, mark.encode(), 0)
         else:
@@ -83,7 +87,7 @@ class WatermarkFile:
         self.value = mark
 
     def sync(self) -> None:
-        """Makes the last write durable. Safe in any thread, and after `close`."""
+        """Makes the last write durable. Any thread may call it, even after `close`."""
         mark = self.value
         if mark == self._synced:
             return
