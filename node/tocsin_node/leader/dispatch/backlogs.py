@@ -23,20 +23,21 @@ class Backlogs:
     """Tells each worker that serves several shards whether runs wait for it (a "backlog").
 
     Args:
-        wake: makes the dispatcher call `note` and `report`.
+        wake: wakes the dispatcher, which then calls `note` and `report`.
 
     Attributes:
-        is_used: false in a cluster without shards.
+        is_used: whether any worker has subscribed. It stays false in a cluster without shards.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.is_used = False
         self._wake = wake
-        # The sessions that have no backlog, grouped by the queues and handlers they serve
-        # (`Offer`).
+        # The sessions for which no ready runs are waiting, grouped by the queues and handlers that
+        # they serve (their `Offer`).
         self._without: dict[Offer, dict[Session, None]] = {}
         self._offers: dict[Offer, None] = {}  # keys of `_without` for which runs may now be ready
-        self._sessions: dict[Session, None] = {}  # sessions whose backlog may have ended
+        # sessions whose ready runs may all have been taken
+        self._sessions: dict[Session, None] = {}
 
     def follow(self, session: Session) -> None:
         if session.offer is not None:
@@ -57,20 +58,23 @@ class Backlogs:
             table.clear()
 
     def check(self, session: Session) -> None:
-        """Makes `report` check whether the backlog of a session with free slots has ended."""
+        """Makes the next `report` check whether ready runs still wait for this session."""
         self._sessions[session] = None
         self._wake()
 
     def note(self, candidates: Iterable[Offer]) -> None:
         """Notes which groups of workers may have new ready runs, for the next `report`.
 
-        Call it before the dispatcher picks runs, because picking removes entries from the
-        candidates.
+        Call this before the dispatcher picks runs, because picking removes entries from
+        `ReadyOrder.candidates`.
         """
         self._offers.update(dict.fromkeys(candidates))
 
     def report(self, ready: ReadyOrder) -> None:
-        """Reports backlogs that began or ended. Call it after picking runs for the free slots."""
+        """Tells workers that runs have begun to wait for them, or that none wait any longer.
+
+        Call this after the dispatcher has picked runs for the free slots.
+        """
 
         @functools.cache
         def has_runs(offer: Offer) -> bool:
@@ -87,8 +91,8 @@ class Backlogs:
         for session in list(self._sessions):
             assert session.offer is not None, "a detached session was not forgotten"
             if session.granting:
-                # Runs are being granted to this worker. If it heard that its backlog has ended, it
-                # would take back the free slots that those runs are about to use.
+                # Runs are being granted to this worker. If it were told that no more runs wait in
+                # this shard, it would withdraw the free slots that those grants are about to use.
                 continue
             if not has_runs(session.offer):
                 session.has_backlog = False

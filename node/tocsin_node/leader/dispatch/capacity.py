@@ -22,13 +22,13 @@ JOB, _KEY, _ALLOW = ScopeKind.JOB, ScopeKind.KEY, Overlap.ALLOW
 
 
 class Capacity:
-    """The room left in queues, namespaces, jobs and concurrency keys during one term."""
+    """Computes how many more runs a queue, namespace, job or concurrency key may start."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        # How many proposed grants have yet to be applied, by the queue, namespace, job or
-        # concurrency key ("scope") that they count against. For a job, only runs that allow overlap
-        # are counted.
+        # The number of grants that are proposed but not yet applied, for each queue, namespace, job
+        # or concurrency key ("scope") that they count against. A job's count includes only runs
+        # with `overlap: allow`.
         self._reserved: dict[Scope, int] = {}
         self._granting: set[str] = set()  # jobs with a grant in flight
         # Heap of (time, scope): when a queue or namespace at its rate limit may start a run again.
@@ -71,7 +71,7 @@ class Capacity:
             yield scope
 
     def blocker(self, ticket: Ticket) -> Scope | None:
-        """Returns the scope that a blocked run must wait in, or None if nothing blocks the run.
+        """Returns what blocks a run, as the key under which it waits; None if nothing blocks it.
 
         A run can be blocked by its job, its concurrency key, a pause, an access rule, or the move
         of its namespace to another shard.
@@ -79,7 +79,8 @@ class Capacity:
         state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
         assert own is not None, "only a run that exists can be blocked"
         if state.moves.halted and ticket.namespace in state.moves.halted:
-            # The namespace is moving. `Resumer` requeues its runs when the move no longer stops it.
+            # The namespace is being moved to another shard. `Resumer` requeues its runs when they
+            # may start again.
             return QUEUE, f"{ticket.namespace}/"
         if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
@@ -114,10 +115,10 @@ class Capacity:
         if child.host and (
             rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
         ):
-            # The child must wait for another child of this job on the same host. Pending children
-            # wait in `lanes`, and children that are being retried wait in `children`. If they
-            # shared a scope, a retry could be queued behind a pending child that is itself waiting
-            # for that retry.
+            # The child must wait for another child of this job on the same host. Children that have
+            # not started yet wait under the key `lanes`, and those that are being retried wait
+            # under `children`. With a single key, a retry could be queued behind a new child that
+            # is itself waiting for that retry to finish.
             return lanes if run.state is RunState.PENDING else children
         if is_ending(state.runs[child.parent]) or job in state.tombstones:
             return children
@@ -130,7 +131,7 @@ class Capacity:
         return None
 
     def room_for(self, ticket: Ticket, scope: Scope) -> int:
-        """How many more runs the concurrency limit of a run's job or key admits."""
+        """How many more runs may start under the limit of the run's job or concurrency key."""
         state, own = self._replica.state, ticket.job_runs
         if own is not None and CHILD_MARK in scope[1]:
             used = own.held + self._reserved.get((_KEY, own.name), 0)
@@ -139,7 +140,7 @@ class Capacity:
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED
 
     def key_has_room(self, key: Scope) -> bool:
-        """Whether a key admits one more run, under the lowest limit that any job sets for it."""
+        """Whether a concurrency key has room for a run, under the lowest limit of any job."""
         state = self._replica.state
         most = min(state.key_limits.get(key, ()), default=0)
         return state.held_in(key) + self._reserved.get(key, 0) < most
@@ -148,7 +149,7 @@ class Capacity:
         return job in self._granting
 
     def reserve_run(self, ticket: Ticket, reserved: dict[Scope, int]) -> None:
-        """Counts a grant against its job and concurrency key."""
+        """Counts a proposed grant against the limits of the run's job and concurrency key."""
         spec = ticket.spec
         if spec.fan_out is not None:
             self.reserve(child_scopes(ticket.job)[0], 1, reserved)
@@ -162,7 +163,7 @@ class Capacity:
             self.reserve(key_scope(ticket.namespace, spec), 1, reserved)
 
     def reserve(self, scope: Scope, count: int, reserved: dict[Scope, int]) -> None:
-        """Counts grants against a scope, and records them in `reserved` for `release`."""
+        """Counts proposed grants against a limit, and notes them in `reserved` for `release`."""
         self._reserved[scope] = self._reserved.get(scope, 0) + count
         reserved[scope] = reserved.get(scope, 0) + count
 
@@ -181,24 +182,26 @@ def key_scope(namespace: str, spec: JobSpec) -> Scope:
 
 @functools.lru_cache(maxsize=1_024)
 def child_scopes(job: str) -> tuple[Scope, Scope]:
-    """The two keys under which a job's blocked child runs wait.
+    """Returns the two dictionary keys under which the dispatcher files a job's blocked child runs.
 
-    The first is for children that wait for room under `max_parallel`. The second is for those that
-    wait for another child of the job on the same host.
+    The first is for children that wait for room under `max_parallel`. The second is for children
+    that wait for another child of the job on the same host.
     """
     return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
 
 
 def passed_scope(parent: str) -> Scope:
-    """The key under which child runs wait while a triggered run that overtook their parent runs.
+    """Returns the key under which the dispatcher files the children of an overtaken parent run.
 
-    Each such parent has its own key, so that its children do not block those of other parents.
+    While a pause holds back a parent, a triggered run of the job may start ahead of it. The
+    parent's children must then wait for that run to end. Each parent has its own key, so that its
+    children do not block those of other parents.
     """
     return _KEY, parent + CHILD_MARK
 
 
 def _lane_scope(job: str, features: Features) -> Scope:
-    """The key for counting the pending grants of a job's child runs on one host.
+    """Returns the key under which proposed grants of a job's child runs on one host are counted.
 
     The last item of `features` names that host.
     """
@@ -206,8 +209,9 @@ def _lane_scope(job: str, features: Features) -> Scope:
 
 
 def hold_scope(job: str) -> Scope:
-    """The key under which runs wait while their job's pause holds them back.
+    """Returns the key under which the dispatcher files the runs that `job pause --hold` blocks.
 
-    It differs from the job's usual key, so that they do not block triggered runs that may start.
+    A run that is triggered during the pause may still start. The key differs from the job's usual
+    one, so that such a run is not queued behind the blocked runs.
     """
     return QUEUE, f"{job}/hold"

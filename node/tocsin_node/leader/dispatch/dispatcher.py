@@ -38,10 +38,11 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 # Most batches of grants that are proposed but not yet applied. Several batches may end up in one
 # log entry, and applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
-AHEAD_MAX = 50  # most new runs that are granted in the entry that creates them
+AHEAD_MAX = 50  # a proposal that creates more runs than this does not also grant them
 REGRANT_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
-# Rejections of a grant that are not logged as errors, even if the run is ready by the time they are
-# handled. For RUN_NOT_FOUND and NOT_READY, a later entry has created or retried the run.
+# A grant can be rejected for these reasons without any bug, so they are not logged as errors, even
+# if the run looks ready when the result is handled. After RUN_NOT_FOUND or NOT_READY, the run looks
+# ready if a later log entry has created or retried it.
 _TRANSIENT = (
     *HALTED,
     Reason.BLOCKED,
@@ -62,27 +63,27 @@ class Dispatcher(LeaderLoop):
         self._replica = replica
         self._leases = leases
         self._placement = Placement(replica)
-        # Spreads out the sending of assignments, as one entry can grant runs to thousands of
-        # workers.
+        # Spreads the sending of assignments over several event loop iterations, because one log
+        # entry can grant runs to thousands of workers.
         self._assigning = SharedSlice(replica.clock)
         self.holders = Holders(replica)
         self.progress = self.holders.progress
         self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
-        # Runs that existed when this term began and have yet to be loaded; None once all are.
+        # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
         self.upcoming: Callable[[], int] = lambda: 0  # counts due jobs that have yet to fire
-        self._causes: Causes | None = None  # shared by explanations until the state changes
+        self._causes: Causes | None = None  # a cache for `explain`, dropped when the state changes
         self.begun_ms = 0  # start of this term, on the monotonic clock
         replica.subscribe(self._on_changes)
 
     @property
     def permit_time_ms(self) -> int | None:
-        """When a rate limit next admits a run that waits for it (UTC milliseconds)."""
+        """When a run that waits for a rate limit may next start, in UTC milliseconds."""
         return self._placement.capacity.next_refill_ms()
 
     @property
     def started(self) -> bool:
-        """Whether the loop is running, so that sessions may be attached."""
+        """Whether the dispatcher is running. Workers may connect only while it is."""
         return self._loop is not None
 
     def workers(self) -> list[WorkerInfo]:
@@ -93,9 +94,10 @@ class Dispatcher(LeaderLoop):
         return self._placement.ready.oldest_due_time_ms()
 
     def knows(self, run: str) -> bool:
-        """Whether the dispatcher tracks a waiting run, or the run needs no worker yet.
+        """Whether a waiting run is accounted for. False means that a bug has overlooked the run.
 
-        False means that the run was overlooked. A parent, or a run that awaits needs, needs none.
+        The dispatcher must track every waiting run, except those that cannot go to a worker: parent
+        runs, and runs whose needs are not met yet.
         """
         stored = self._replica.state.runs.get(run)
         is_not_for_workers = stored is not None and (stored.awaits_needs or stored.is_parent)
@@ -107,10 +109,14 @@ class Dispatcher(LeaderLoop):
         return self._causes
 
     def explain(self, run: Run, sees: Sees | None = None) -> str:
-        """Explains to a user why a run waits; "" if it does not, or if only the leader knows.
+        """Explains to a user why a run waits.
+
+        Returns "" if the run is not waiting, or if the reason is known only to the leader and this
+        node does not lead.
 
         Args:
-            sees: The jobs whose needs it may follow. Default: those of the run's namespace.
+            sees: returns whether the user may view a job. The explanation follows needs only to
+                such jobs. By default, those are the jobs of the run's namespace.
         """
         if run.state is RunState.LEASED or run.state in FINAL_STATES:
             return ""
@@ -171,8 +177,9 @@ class Dispatcher(LeaderLoop):
         if self._inherited is not None:
             await time_slice.run(map(self._inherit, self._inherited))
             self._inherited = None
-            # A lease may have ended before it was loaded above, in which case the runs that it
-            # blocked were not released. So check all blocked runs again.
+            # Check all blocked runs again. If a lease ended while the runs were being loaded above,
+            # the dispatcher may have missed its end, and the runs that it blocked would stay
+            # blocked.
             placement.recheck_all()
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
@@ -220,7 +227,8 @@ class Dispatcher(LeaderLoop):
                 self._settle(placement, batch)
                 self._assign_all(batch, results)
         except RaftError as error:
-            # If the grants are applied after all, nobody acknowledges them and they are released.
+            # The grants may still be applied later. Their workers are then never sent them, so the
+            # leases go unacknowledged and are released.
             log.info(
                 "outcome of %d grants is unknown: %s",
                 sum(len(each.tickets) for each in batches),
@@ -237,11 +245,11 @@ class Dispatcher(LeaderLoop):
         timeout: float = PROPOSE_TIMEOUT_S,
         reserved: bool = False,
     ) -> list[Result]:
-        """Like `Replica.execute_many`, but also grants the new runs in the same entry.
+        """Like `Replica.execute_many`, but also grants the runs that it creates, in the same entry.
 
-        An unblocked run then starts one commit after it is due or triggered, instead of two. These
-        grants are optimistic: the state machine checks them as usual, and a run whose grant is
-        rejected is dispatched like any other.
+        A run that nothing blocks then starts after one Raft commit instead of two. The state
+        machine checks these grants as usual, and a run whose grant is rejected is dispatched like
+        any other.
         """
         placement, ahead = self._placement, self._pick_ahead(batch)
         if not ahead:
@@ -258,9 +266,9 @@ class Dispatcher(LeaderLoop):
         return results[:asked]
 
     def _pick_ahead(self, making: Sequence[Command | Group]) -> list[Batch]:
-        """Picks grants for the runs that a batch will create, if the batch is small.
+        """Chooses workers for the runs that the commands in `making` will create, if they are few.
 
-        The runs of a large batch must be dispatched in priority order instead.
+        Many runs at once are left to the normal dispatch, which orders them by priority.
         """
         if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
             return []
@@ -286,8 +294,8 @@ class Dispatcher(LeaderLoop):
     def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
         """Sends a worker the runs that it was granted and still holds.
 
-        A run may have been edited or retried between being picked and being granted. So what is
-        sent comes from the stored run, and not from the dispatcher's `Ticket` for it.
+        A run may have been edited or retried between being picked and being granted. The assignment
+        is therefore built from the stored run, not from the `Ticket` that was picked.
         """
         session, state = batch.session, self._replica.state
         there = self.sessions.get(session.instance_id) is session
@@ -296,7 +304,7 @@ class Dispatcher(LeaderLoop):
         size_bytes = 0
         for ticket, result in zip(batch.tickets, results, strict=True):
             name = ticket.run
-            if not isinstance(result, Applied):  # means `Rejected`, but this test is faster
+            if not isinstance(result, Applied):  # same as testing for `Rejected`, but faster
                 self._refused(name, result)
                 continue
             run = result.value

@@ -15,7 +15,7 @@ from tocsin_node.planning.causes import Causes, Sees
 
 
 def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
-    """The reason that any node can give for a waiting run; "" if only the leader knows."""
+    """Explains from the replicated state why a run waits; "" if that does not show the reason."""
     state = causes.state
     if state.jobs[run.job].deleted:
         return "its job was deleted, and it is about to be cancelled"
@@ -45,7 +45,7 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
 
 
 def unserved(queue: str, handler: str, features: Features, offering: Sequence[Session]) -> str:
-    """Why none of these sessions will take a run, however long it waits; "" if one may."""
+    """Explains why none of the workers in `offering` will take a run; "" if one may take it."""
     if features and features[-1].startswith(HOST_PREFIX) and not _supporting(features, offering):
         host = features[-1].removeprefix(HOST_PREFIX)
         return f"no worker on host {host} offers handler {handler!r} on queue {queue!r}"
@@ -70,7 +70,10 @@ def _supporting(features: Features, offering: Sequence[Session]) -> list[Session
 def from_workers(
     spec: JobSpec, features: Features, offering: Sequence[Session], *, blocked: bool
 ) -> str:
-    """Explains why a run that no rule blocks still waits, given the sessions that serve it."""
+    """Explains why a run that could start has no worker yet.
+
+    `offering` holds the sessions of the workers that serve the run's queue and handler.
+    """
     if why := unserved(spec.queue, spec.handler, features, offering):
         return why
     taking = [session for session in _supporting(features, offering) if not session.draining]

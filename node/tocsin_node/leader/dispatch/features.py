@@ -15,8 +15,8 @@ from tocsin_node.core.model import Run
 Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
-# The feature "host:NAME" means that a worker is on that host. Only the node adds it to a session,
-# and it is ignored in a worker's own list.
+# The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
+# feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
 HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
 
@@ -26,12 +26,12 @@ def host_feature(host: str) -> str:
 
 
 def of_child(run: Run) -> Features:
-    """The features that a child run requires. Its host, if it has one, comes last."""
+    """The worker features that a child run requires. A required host comes last."""
     child = run.origin.child
     return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
 
 
 def required_by(run: Run) -> Features:
-    """The features that a run requires. Called for every waiting run, so keep it cheap."""
+    """The worker features that a run requires. Keep this fast: it runs for every waiting run."""
     required: Features = ("params",) if run.template.params else ()
     return required if run.origin.child is None else required + of_child(run)

@@ -19,11 +19,11 @@ class Holders:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.progress: dict[str, float] = {}
-        # The definition of each leased run, by the holder's instance id and the run's name. It is
-        # kept because a run may leave the state as soon as it ends.
+        # The job definition of each leased run, by the worker's instance id and the run's name. The
+        # definition is needed when the lease ends, and by then the run may have left the state.
         self._held: dict[str, dict[str, JobSpec]] = {}
         self._holder_of: dict[str, str] = {}  # instance id by run
-        # By run, the token of the lease whose worker has been sent a cancellation.
+        # For each run whose worker has been sent a cancellation, the fencing token of that lease.
         self._cancelled: dict[str, int] = {}
 
     def clear(self) -> None:
@@ -34,7 +34,7 @@ class Holders:
         return len(self._held.get(instance_id, ()))
 
     def held_by(self, instance_id: str) -> dict[str, int]:
-        """The fencing tokens of a worker process, by run."""
+        """Returns the fencing token of each lease that a worker process holds, by run name."""
         tokens = self._replica.state.leases
         return {run: tokens[run] for run in self._held.get(instance_id, ()) if run in tokens}
 
@@ -56,7 +56,7 @@ class Holders:
         self._held.setdefault(instance_id, {}).update({name: runs[name].template for name in names})
 
     def remove(self, names: Sequence[str]) -> dict[str, dict[str, JobSpec]]:
-        """Forgets the holders of these runs. Returns the definitions by instance id and run."""
+        """Forgets who holds these runs. Returns their job definitions by instance id and run."""
         ended: dict[str, dict[str, JobSpec]] = {}
         for name in filter(self._holder_of.__contains__, names):
             instance_id = self._holder_of.pop(name)
@@ -74,7 +74,10 @@ class Holders:
     def forward_cancel(
         self, name: str, send: Callable[[str, int, int, str], None], *, again: bool = False
     ) -> None:
-        """Sends a run's pending cancellation, if any. Sends it once per lease unless `again`."""
+        """Calls `send` to tell a leased run's worker of a cancel request, if there is one.
+
+        The request is sent only once per lease, unless `again` is set.
+        """
         run = self._replica.state.runs.get(name)
         if run is None or run.lease is None or not run.cancel_requested:
             return

@@ -46,14 +46,16 @@ from tocsin_node.leader.loop import SLEEP_MS_MAX
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
-BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
-# Workers take turns to get runs. One turn fills 1/64 of a worker's free slots, and at least one.
+BATCH_MAX = 500  # most grants per proposal; applying them blocks every node's event loop
+# Workers take turns to get runs. One turn fills about 1/64 of a worker's free slots, and always at
+# least one slot.
 SESSION_SHARE = 64
 # This many ready runs count as a backlog. There are then enough for every worker, so each gets more
 # runs per turn, which takes fewer messages.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
-# under a backlog, a namespace or worker gets this many runs per turn or more
+# While at least `BACKLOG_MIN` runs are ready, a turn of a namespace or worker may take at least
+# this many runs.
 BACKLOG_TURN_RUNS = 20
 # `pick` may run for 1 ms per this many connected workers before it yields. With many workers, their
 # messages take up most of each event loop iteration, so picking needs a larger share to keep up.
@@ -62,7 +64,7 @@ SESSIONS_PER_MS = 10
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """The runs of one proposal that are granted to one session."""
+    """The runs that one proposal grants to one worker."""
 
     session: Session
     tickets: list[Ticket] = field(default_factory=list)
@@ -85,26 +87,27 @@ class Placement:
         self.ready = ReadyOrder(self.capacity.room, self.capacity.has_limits)
         self._tickets: dict[str, Ticket] = {}  # by run
         self._numbers = itertools.count(1)
-        # The end of each delay, with its ticket.
+        # The tickets of delayed runs, ordered by the time at which each delay ends.
         self._delayed = PrunedHeap[tuple[int, Ticket]](lambda item: item[1].place is DELAYED)
         # Blocked runs, by the job, concurrency key or other limit that blocks them, in heaps
         # ordered by `Ticket.rank`. Runs that the same workers can take (a `Pool`) have their own
         # heap, so that a run without a free worker does not hold up runs for other workers.
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
-        # For each job, the keys of `_blocked` that `passed_scope` made. They hold child runs that
-        # wait for a triggered run of the job that overtook their parent.
+        # A triggered run can start ahead of a parent run that a pause holds back, and the parent's
+        # children must then wait for it. For each job, these are the keys of `_blocked` under which
+        # such children wait; see `passed_scope`.
         self._passed: dict[str, dict[Scope, None]] = {}
-        self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
-        # Queues and namespaces that were at their limit and may have room again. The value is the
-        # batch size that `_reopen` last used for each, or 0 before its first call.
+        # keys of `_blocked` whose runs may be able to start now
+        self._freed: dict[Scope, None] = {}
+        # Queues and namespaces that were at their limit and may have room again. Each value is how
+        # many groups of runs `_reopen` last put back for it, or 0 before the first call.
         self._reopening: dict[Scope, int] = {}
-        # Groups of workers for which the last `pick` gave up the search for a run, because it ran
-        # out of time or skipped too many outdated items. They go last in the next `pick`.
+        # Groups of workers for which the last `pick` gave up looking for a run, because it ran out
+        # of time or met too many outdated heap items. These groups go last in the next `pick`.
         self._interrupted: set[Offer] = set()
         self._regrouping = False
-        self._caps: dict[str, int] = {}  # priority cap, by namespace
-        # Namespaces whose priority cap has changed, so that their waiting runs must be sorted
-        # again.
+        self._caps: dict[str, int] = {}  # the `max_priority` of each namespace that has one
+        # Namespaces whose `max_priority` has changed. Their waiting runs must be sorted again.
         self._recapped: set[str] = set()
 
     def place_of(self, run: str) -> Place:
@@ -117,7 +120,7 @@ class Placement:
         return bool(pending or self.ready.candidates or self.ready.outdated)
 
     def next_time_ms(self) -> int | None:
-        """When a delayed run is due or a rate limit admits a run."""
+        """The next time at which a delayed run becomes due or a rate limit allows another run."""
         next_tick_ms = self._replica.gathering.next_tick_ms
         delayed_ms = next_tick_ms(first[0]) if (first := self._delayed.first()) else None
         times = delayed_ms, self.capacity.next_refill_ms()
@@ -126,7 +129,7 @@ class Placement:
     # -- following the state -----------------------------------------------------------------------
 
     def place(self, runs: Iterable[Run], *, not_before_ms: int = 0) -> None:
-        """Files each waiting run as ready, delayed or blocked, unless it is being granted."""
+        """Classifies each waiting run as ready, delayed or blocked, unless it is being granted."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         tickets, blocker, ready = self._tickets, self.capacity.blocker, list[Ticket]()
         caps = self._caps
@@ -137,7 +140,7 @@ class Placement:
                     continue
                 self._withdraw(tickets[name])
             if run.template.fan_out is not None and origin.child is None:
-                tickets.pop(name, None)  # a parent needs no worker; leader/parents.py starts it
+                tickets.pop(name, None)  # a parent run needs no worker; leader/parents.py starts it
                 continue
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
@@ -149,7 +152,7 @@ class Placement:
             ticket.features = features.required_by(run)
             tickets[name] = ticket
             if spec.needs and run.awaits_needs:
-                del tickets[name]  # it is placed again once its needs are met
+                del tickets[name]  # the run is placed again once its needs are met
             elif not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
             elif spec.start_deadline_ms is not None and rules.past_deadline(
@@ -165,7 +168,7 @@ class Placement:
         self.ready.push(ready)
 
     def remove(self, names: Iterable[str]) -> None:
-        """Forgets runs that no longer wait. One with a grant in flight stays until `settle`."""
+        """Forgets runs that no longer wait. A run that is being granted is left to `settle`."""
         for ticket in filter(None, map(self._tickets.get, names)):
             if ticket.place is not GRANTING:
                 self._withdraw(self._tickets.pop(ticket.run))
@@ -174,11 +177,14 @@ class Placement:
         if ticket.place is READY:
             self.ready.withdraw(ticket)
         ticket.place = NOWHERE
-        self._free(ticket.job, ticket.spec)  # blocked runs of the same job or key may start instead
+        # Blocked runs with the same job or concurrency key may be able to start in this run's
+        # place.
+        self._free(ticket.job, ticket.spec)
 
     def _delay(self, ticket: Ticket, until_ms: int) -> None:
         ticket.place = DELAYED
-        # Tickets of cancelled runs would otherwise stay until their time, up to a year ahead.
+        # Give the heap a size at which to drop outdated tickets. The ticket of a cancelled run
+        # would otherwise stay until its delay ends, which can be a year ahead.
         self._delayed.push((until_ms, ticket), 2 * len(self._tickets) + BATCH_MAX)
 
     def _block(self, ticket: Ticket, scope: Scope) -> None:
@@ -190,7 +196,7 @@ class Placement:
             self._passed.setdefault(ticket.job, {})[scope] = None
 
     def leases_ended(self, ended: Iterable[tuple[str, JobSpec]]) -> None:
-        """Rechecks the limits that these runs counted against while they were leased."""
+        """Rechecks the limits that these runs counted against, now that their leases have ended."""
         closed = self.ready.closed
         for name, spec in ended if closed or self._blocked else ():
             self._free(name.rpartition("/")[0], spec)
@@ -198,7 +204,7 @@ class Placement:
                 self._recheck(((QUEUE, spec.queue), (NAMESPACE, namespace_of(name))))
 
     def limits_changed(self, changes: Changes) -> None:
-        """Rechecks the queues, namespaces, jobs and keys whose settings an entry changed."""
+        """Rechecks the runs that wait for a limit or pause which a log entry has changed."""
         if changes.gates:
             self._recheck(changes.gates)
             self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
@@ -212,7 +218,7 @@ class Placement:
             self._recheck((hold_scope(name), *child_scopes(name)))
 
     def read_caps(self, namespaces: Iterable[str]) -> None:
-        """Rereads the priority caps of namespaces. A changed cap also applies to waiting runs."""
+        """Rereads the `max_priority` of namespaces. A change also applies to waiting runs."""
         for namespace in namespaces:
             cap = self._replica.state.access.policy(namespace).max_priority
             if cap != self._caps.pop(namespace, None) and self._tickets:
@@ -241,7 +247,10 @@ class Placement:
                 self._reopening.setdefault(scope, 0)
 
     def update(self) -> Iterator[None]:
-        """Moves the runs that time, new workers or freed limits have made ready, step by step."""
+        """Makes runs ready whose delay has ended or whose limit has room, and regroups runs.
+
+        It yields after each small step, so that the caller can let the event loop run.
+        """
         if self.ready.outdated:
             self._regrouping = True
             yield from self.ready.regroup()
@@ -276,9 +285,10 @@ class Placement:
             self._freed[scope] = None
 
     def _unblock(self, scope: Scope) -> Iterator[None]:
-        """Makes blocked runs ready, as far as a job or concurrency key has room for them.
+        """Makes as many blocked runs ready as a job or concurrency key has room for.
 
-        The room is counted separately for each `Pool` (runs that the same workers can take).
+        Each `Pool` (the runs that the same workers can take) is given all of that room, so that a
+        pool whose workers are busy does not hold up the other pools.
         """
         heaps = self._blocked.get(scope, {})
         for pool, heap in list(heaps.items()):
@@ -316,10 +326,10 @@ class Placement:
     def _reopen(self, scope: Scope) -> None:
         """Lets dispatch continue for a queue or namespace that was at its limit and has room again.
 
-        A namespace's runs are spread over many `ReadyQueue`s, which were set aside while it was
-        full. Only as many as it has room for are put back, as any more would be set aside again.
-        The workers for those may be busy, so the number doubles in each pass that leaves room
-        unused.
+        A namespace's runs are spread over many `ReadyQueue`s, which were set aside while it was at
+        its limit. At first only one is put back for each run that the namespace may start, because
+        any more would be set aside again. The workers for the chosen ones may be busy, so the
+        number is doubled in each pass that leaves some of the room unused.
         """
         before = self._reopening.pop(scope)
         if room := self.capacity.room(scope):
@@ -331,10 +341,11 @@ class Placement:
     # -- picking -----------------------------------------------------------------------------------
 
     def pick(self, sessions: Sessions, upcoming: int) -> list[Batch]:
-        """Chooses runs for one proposal. Sessions take turns, the least loaded first.
+        """Chooses the runs to grant in one proposal. Workers take turns, the least loaded first.
 
         Args:
-            upcoming: how many more runs are about to be created. They count as backlog.
+            upcoming: how many more runs are about to be created. They are added to the number of
+                ready runs when choosing the length of a turn.
         """
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
@@ -395,11 +406,12 @@ class Placement:
         return taken
 
     def _admit(self, batch: Batch, tickets: list[Ticket]) -> tuple[int, int]:
-        """Adds the runs that nothing blocks to a batch. Returns their number and their bytes."""
+        """Adds the runs that nothing blocks to a batch. Returns their number and total size."""
         capacity, count, size_bytes = self.capacity, 0, 0
         for ticket in tickets:
             if (scope := capacity.blocker(ticket)) is not None:
-                self._free(ticket.job, ticket.spec)  # its job or key may have room for another run
+                # Another run with the same job or concurrency key may be able to start instead.
+                self._free(ticket.job, ticket.spec)
                 self._block(ticket, scope)
                 continue
             ticket.place = GRANTING
@@ -416,7 +428,9 @@ class Placement:
     def pick_ahead(
         self, sessions: Sessions, expected: Iterable[tuple[str, str, bytes | None]]
     ) -> list[Batch]:
-        """Chooses sessions for runs that are about to be created, unless ready runs come first.
+        """Chooses workers for runs that are about to be created, to grant them in the same entry.
+
+        A run is left out if it could not start at once, or if it would overtake ready runs.
 
         Args:
             expected: each run's job, name and payload (None if it uses the job's payload).
@@ -444,9 +458,9 @@ class Placement:
                 for scope in filter(self.capacity.has_limits, scopes):
                     self.capacity.reserve(scope, 1, batch.reserved)
                 batch.count(1, len(payload))
-                # While small proposals are being batched (see `Gathering`), keep choosing the same
-                # worker until this batch has taken half of its free slots, so that fewer messages
-                # are sent.
+                # Under heavy load, small proposals are batched (see `Gathering`). In that case,
+                # keep choosing the same worker until this batch has taken half of its free slots,
+                # so that fewer messages are sent. Otherwise the next run goes to the next worker.
                 if not gathers or len(batch.tickets) >= session.free():
                     sessions.end_turn(session)
             if time_slice.expired():
@@ -479,7 +493,7 @@ class Placement:
         return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
 
     def settle(self, batch: Batch) -> None:
-        """Frees the slots and limits that a finished proposal reserved; requeues ungranted runs."""
+        """Frees what a batch had reserved once its proposal ends, and requeues ungranted runs."""
         batch.session.granting -= len(batch.tickets)
         batch.session.granting_bytes -= batch.size_bytes
         self.capacity.release(batch.tickets, batch.reserved)

@@ -34,15 +34,15 @@ from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
 SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
-# A removed run leaves its ticket in the heaps. They are rebuilt when such tickets outnumber the
-# ready ones by this many.
+# When a run stops being ready, its `Ticket` is left in the heaps and skipped later. The heaps are
+# rebuilt once such tickets outnumber those of ready runs by this many.
 GARBAGE_MIN = 10_000
-# Namespaces take turns to have runs dispatched. At the end of a turn, every `ReadyQueue` of that
-# namespace must be moved within its heap. Turns are made long enough that there are only about this
-# many moves per dispatched run.
+# Namespaces take turns to have runs dispatched. When a turn ends, each of the namespace's groups of
+# ready runs (`ReadyQueue`) must be moved within a heap. Turns are made long enough that this costs
+# only about this many moves per dispatched run.
 CORRECTIONS_PER_RUN = 4
-# Once a `ReadyQueue`'s heap is this large, tickets that arrive in order go to its `sequence`
-# instead.
+# Once the heap of a `ReadyQueue` holds this many runs, further runs that arrive in sorted order are
+# appended to its `sequence` list, which is cheaper.
 SEQUENCE_MIN = 8
 # Namespaces are served in the order of their turn numbers. Numbers below this one are reserved for
 # first turns, so a namespace that has not been served yet goes before all that have.
@@ -55,7 +55,7 @@ Key = tuple[str, str, Features]  # queue, handler, required features
 
 
 class Place(enum.Enum):
-    READY = enum.auto()  # may be granted, once its queue and namespace are unpaused and have room
+    READY = enum.auto()  # may be granted, unless its queue or namespace is paused or at a limit
     DELAYED = enum.auto()  # may not start before a known time
     BLOCKED = enum.auto()  # held back by a rule, such as its job's or concurrency key's limit
     GRANTING = enum.auto()  # its grant has been proposed
@@ -66,9 +66,10 @@ READY, DELAYED, BLOCKED, GRANTING, NOWHERE = Place  # globals are faster than en
 
 
 def sequence_number(origin: Origin, number: int) -> int:
-    """Orders runs that have the same due time. `number` is unique, and counts up.
+    """Returns the tie-breaker that orders runs with the same due time.
 
-    The runs of a backfill or repair go by nominal time, so that one keeps its place when it is
+    `number` is a unique counter, so most runs are taken in order of arrival. The runs of a backfill
+    or repair are ordered by nominal time first, so that such a run keeps its place when it is
     retried or when a new leader takes over.
     """
     if origin.cause is _BACKFILL or origin.rerun:
@@ -77,23 +78,27 @@ def sequence_number(origin: Origin, number: int) -> int:
 
 
 class Ticket(msgspec.Struct, order=True, gc=False):
-    """A waiting run. When the run changes it gets a new ticket, and heaps skip the old one."""
+    """The dispatcher's record of a waiting run.
+
+    When the run changes, it gets a new ticket. The old one stays in the heaps and is skipped.
+    """
 
     due_time_ms: int
-    number: int  # unique, so that comparing two tickets never reaches the later fields
+    number: int  # a unique tie-breaker, so comparing two tickets never reaches the later fields
     run: str
     job: str
     namespace: str
     spec: JobSpec  # the run's definition, possibly without the payload
     priority: int  # the job's priority, limited to the namespace's `max_priority`
     size_bytes: int = 0  # size of the run's payload and checkpoint
-    # All runs of this run's job. None if the run is granted in the log entry that creates it.
+    # The index of all runs of this run's job. None if the run does not exist yet, because it is
+    # being granted in the same log entry that creates it.
     job_runs: RunIndex | None = None
     features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
 
     def rank(self) -> int:
-        """Orders runs of different priorities, lowest first."""
+        """The sort key across priorities: the due time, made earlier for a higher priority."""
         return self.due_time_ms - self.priority * AGING_MS
 
 
@@ -104,18 +109,19 @@ class Offer:
     queues: frozenset[str]
     handlers: frozenset[str]
     features: frozenset[str] = frozenset()
-    # The groups of runs (`_Level`) that these workers can take, in one heap for each priority. An
-    # item is (turn number, due time, ticket number, item id, group), taken from the group's first
-    # run.
+    # The groups of ready runs (`_Level`) that workers with this offer can take, in one heap per
+    # priority. A heap item is (namespace's turn number, due time, ticket number, item id, group).
+    # The first three values describe the run that the group would dispatch next.
     heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
-    # The id of each group's current item in `heaps`. Items with another id are outdated.
+    # A group of runs can have several items in `heaps`. This holds the id of the valid one.
     item_ids: dict[_Level, int] = field(default_factory=dict)
-    # Groups whose first run may have changed. The next search pushes them onto `heaps` again.
+    # Groups of runs whose first run may have changed. They are pushed onto `heaps` again before the
+    # next run is chosen.
     notified: dict[_Level, None] = field(default_factory=dict)
 
 
-# Identifies a `Pool` by the workers that can take its runs, their queue if that has limits, and
-# their `Key` if no worker can take them.
+# Identifies a `Pool` of ready runs. It holds the offers of the workers that can take the runs, the
+# runs' queue if that queue has limits, and the runs' `Key` if no worker can take them.
 _Signature = tuple[frozenset[Offer], Scope | None, Key | None]
 
 
@@ -126,7 +132,7 @@ class Pool:
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
     levels: dict[int, _Level] = field(default_factory=dict)
-    unserved: list[Ticket] = field(default_factory=list)  # tickets that no worker serves
+    unserved: list[Ticket] = field(default_factory=list)  # the runs, if no worker can take them
 
     @property
     def offers(self) -> frozenset[Offer]:
@@ -139,10 +145,10 @@ class _Level:
 
     priority: int
     limited_queue: Scope | None
-    watchers: list[Offer]  # the workers to notify when a different run becomes the first here
+    watchers: list[Offer]  # the offers to notify when this level has a new first run
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
-    # The values of `queues`, as a heap ordered by turn number. One whose namespace is at its limit
-    # is taken out ("parked") until the namespace has room again.
+    # The values of `queues`, as a heap in the order in which their namespaces get a turn. The item
+    # of a namespace that is at its limit is taken out ("parked") until the namespace has room.
     turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)
 
 
@@ -154,7 +160,7 @@ class _Turn:
     number: int
     taken: int = 0  # runs dispatched in the current turn
     queue_count: int = 0
-    room: int = 0  # how many more runs the namespace could start, as of the last search
+    room: int = 0  # how many more runs the namespace's limits allowed when last checked
 
 
 class ReadyQueue(msgspec.Struct, eq=False):
@@ -178,18 +184,20 @@ class ReadyQueue(msgspec.Struct, eq=False):
 
 
 class ReadyOrder:
-    """Ready runs in dispatch order.
+    """Keeps the ready runs in the order in which they are dispatched.
 
     Args:
-        room: how many more runs a queue or namespace may start now. One that has no room is skipped
-            until `reopen` is called for it.
-        has_limits: whether a queue has limits. Set `outdated` when an answer changes.
+        room: returns how many more runs a queue or namespace may start now. One that has no room is
+            skipped until `reopen` is called for it.
+        has_limits: returns whether a queue has limits. Set `outdated` when that changes.
 
     Attributes:
-        candidates: offers that may have gained work. The caller removes those it has served.
-        outdated: `regroup` must run before the order is exact again.
-        skips_left: at 0, `next_queue` returns None although runs may be ready. The caller sets it.
-        closed: the queues and namespaces that are being skipped.
+        candidates: offers whose workers may have new runs to take. The caller removes an offer once
+            it has dispatched what it can.
+        outdated: whether `regroup` must run, for example because workers or limits have changed.
+        skips_left: how many more outdated heap items `next_queue` may skip. At 0, it gives up and
+            returns None although runs may be ready. The caller resets this value.
+        closed: the queues and namespaces that are skipped because they have no room.
     """
 
     def __init__(self, room: Callable[[Scope], int], has_limits: Callable[[Scope], bool]) -> None:
@@ -205,19 +213,20 @@ class ReadyOrder:
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
-        # Groups of runs that are skipped because their queue is paused or at a limit, by that
-        # queue.
+        # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
         self._numbers = itertools.count(FIRST_TURNS)
-        self._first_turns = itertools.count(1)  # a namespace's first turn precedes any second one
+        # numbers for each namespace's first turn, which sort before all of `_numbers`
+        self._first_turns = itertools.count(1)
         self._due_counts: Counter[int] = Counter()  # ready runs by due time
         self._count = 0
-        self._garbage = 0  # withdrawn tickets that are still stored
-        # The largest `_Turn.queue_count` since the last time that no run was ready. It determines
-        # the length of turns; see `CORRECTIONS_PER_RUN`.
+        self._garbage = 0  # number of withdrawn tickets that are still in the heaps
+        # The most `ReadyQueue`s that one namespace has had at one priority, since the last time
+        # that no run was ready. Turns get longer as this grows; see `CORRECTIONS_PER_RUN`.
         self._widest = 0
-        # The priority that the last search chose, and the best `Ticket.rank` of any other priority.
+        # The priority that `next_queue` last chose, and the lowest `Ticket.rank` that it saw among
+        # the other priorities. These let its next call avoid searching the other priorities.
         self._leading = 0, 0
 
     def __len__(self) -> int:
@@ -265,7 +274,10 @@ class ReadyOrder:
         return pool
 
     def regroup(self) -> Iterator[None]:
-        """Moves runs to another `Pool` if their workers or queue limits changed, step by step."""
+        """Moves runs to the right `Pool` after workers or queue limits have changed.
+
+        It yields after each small step, so that the caller can let the event loop run.
+        """
         self.outdated = False
         compact = self._garbage > self._count + GARBAGE_MIN
         dissolved: list[Pool] = []
@@ -276,7 +288,8 @@ class ReadyOrder:
                 for member in pool.keys:
                     del self._pool_by_key[member]
             yield
-        dissolved.reverse()  # oldest first, so that namespaces join the rotation in order
+        # pop the oldest pool first, so that namespaces keep their order of turns
+        dissolved.reverse()
         while dissolved:
             for ticket in self._empty(dissolved.pop()):
                 if ticket.place is READY:
@@ -306,7 +319,7 @@ class ReadyOrder:
         self._insert(tickets)
 
     def withdraw(self, ticket: Ticket) -> None:
-        """Removes a ready ticket, which must not be pushed again."""
+        """Takes a run out of the ready order. The same `Ticket` must not be pushed again."""
         ticket.place = NOWHERE
         self._uncount(ticket.due_time_ms, 1)
         self._garbage += 1
@@ -314,9 +327,10 @@ class ReadyOrder:
             self.outdated = True
 
     def pop(self, queue: ReadyQueue, due_by_ms: int, most: int, most_bytes: int) -> list[Ticket]:
-        """Removes the first tickets of a queue that `next_queue` returned, at least one.
+        """Removes and returns the first tickets, at least one, of a queue from `next_queue`.
 
-        The caller gives them their new place. The last one may exceed `most_bytes`.
+        It takes up to `most` tickets that are due by `due_by_ms`, and stops once their total size
+        reaches `most_bytes`. The caller must set the `place` of each returned ticket.
         """
         heap, taken = queue.tickets, []
         due_time_ms, count = heap[0].due_time_ms, 0
@@ -384,7 +398,8 @@ class ReadyOrder:
     def reopen(self, scope: Scope, most: int) -> None:
         """Resumes dispatch for a queue or namespace that was skipped because it had no room.
 
-        For a namespace, only its `most` most urgent `ReadyQueue`s are resumed.
+        A namespace's runs can be spread over many `ReadyQueue`s. Up to `most` of them are resumed,
+        the most urgent first.
         """
         for level in self._parked_levels.pop(scope, ()):
             self._notify(level)
@@ -402,13 +417,16 @@ class ReadyOrder:
     # -- choosing ----------------------------------------------------------------------------------
 
     def next_queue(self, offer: Offer, *, resume: bool = False) -> tuple[ReadyQueue, int] | None:
-        """Returns the ready queue whose turn it is, and the due time up to which it stays first.
+        """Returns the `ReadyQueue` from which a worker with this offer should take runs next.
 
-        The caller pops what the queue's `room` and the rest of its turn allow, then calls `charge`.
+        The second value is the latest due time to take, because runs of another `ReadyQueue` go
+        before later ones. The caller pops as many runs as `room` and the namespace's turn allow,
+        and then calls `charge`.
 
         Args:
-            resume: since the last call, the caller has only popped from the returned queue, and
-                left some room. The other priorities are then unchanged, and need no search.
+            resume: since the last call, the caller has only popped from the returned queue, and has
+                not used up its `room`. The other priorities are then unchanged, and are not
+                searched again.
         """
         priority, rival_rank = self._leading
         best = self._first_of_priority(offer, priority) if resume else None
@@ -420,19 +438,19 @@ class ReadyOrder:
         self._leading = priority, rival_rank
         due_by_ms = rival_rank + priority * AGING_MS
         for item in offer.heaps[priority][1:3]:
-            # The same namespace has runs in another `Pool`. Stop at their due time, so that the
-            # namespace's runs stay in order.
+            # The next item is another group of runs from the same namespace. Take no run that is
+            # due later than that group's first, so that the namespace's runs stay in order.
             if item[0] == best.turn.number:
                 due_by_ms = min(due_by_ms, item[1])
         return best, due_by_ms
 
     def room(self, queue: ReadyQueue) -> int:
-        """How many runs the limits allow from the ready queue that `next_queue` just returned."""
+        """How many runs the limits allow to start from the queue just returned by `next_queue`."""
         room, limited = queue.turn.room, queue.level.limited_queue
         return room if limited is None else min(room, self._room(limited))
 
     def turn_length(self, least: int) -> int:
-        """The number of runs in a namespace's turn."""
+        """How many runs a namespace may have dispatched before the next namespace gets a turn."""
         return max(least, self._widest // CORRECTIONS_PER_RUN)
 
     def charge(self, queue: ReadyQueue, count: int, turn_length: int) -> None:
@@ -443,7 +461,7 @@ class ReadyOrder:
             turn.number, turn.taken = next(self._numbers), 0
 
     def _first_of_offer(self, offer: Offer) -> tuple[ReadyQueue | None, int]:
-        """The `ReadyQueue` to serve next, and the best `Ticket.rank` of any other priority."""
+        """Returns the `ReadyQueue` to serve next, and the lowest `rank` at any other priority."""
         while offer.notified:
             level, _ = offer.notified.popitem()
             level.watchers.append(offer)

@@ -1,8 +1,8 @@
-"""The workers connected to the leader: their credit, their load, draining, and outgoing frames.
+"""Tracks the workers that are connected to the leader: their free slots, load and draining.
 
-A worker's "credit" is its number of free slots after the assignments that it has seen. It is a
-total, not an increment. Later assignments and grants in flight are subtracted here, so credit
-frames may repeat or arrive late.
+A worker reports its "credit": how many slots it has free, counting only the assignments that it has
+seen. That number is a total, not an increment. The leader subtracts later assignments and grants
+that are still being committed, so it does no harm if a credit frame repeats or arrives late.
 """
 
 from __future__ import annotations
@@ -28,19 +28,20 @@ FRAME_BYTES_MAX = 1024 * 1024  # assignments with more payload bytes are split i
 SUMMARY_EVENT_BYTES = 2_048
 DEFAULTS_BYTES = 16 * 1024  # the most that the defaults of a job's parameters can take
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes gets no runs
-# Most `Offer`s (sets of queues, handlers and features) that are kept after their last worker
-# leaves. Adding or removing one reorganizes the ready runs, and keeping it spares that work when
-# the worker reconnects.
+# An `Offer` (the queues, handlers and features that a worker serves) is kept after its last worker
+# leaves, for up to this many offers. Adding or removing an offer regroups the ready runs, so
+# keeping it saves that work when the worker reconnects.
 UNUSED_OFFERS_MAX = 64
 
-Assigned = tuple[Run, JobSpec, bytes]  # run, definition without its payload, payload
+# a leased run, its job definition without the payload, and the payload
+Assigned = tuple[Run, JobSpec, bytes]
 
 
 class WorkerStream(Protocol):
     """The outgoing side of a session. No method waits for its frame to be delivered."""
 
     def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
-        """Sends runs with the leases that they hold."""
+        """Sends the worker a frame of runs that have been leased to it."""
 
     def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
         """Asks the worker to cancel an attempt."""
@@ -52,7 +53,7 @@ class WorkerStream(Protocol):
         """Tells a worker that serves several shards whether this shard has ready runs for it."""
 
     def backlog_bytes(self) -> int:
-        """Payload bytes that wait to be sent."""
+        """Returns the total size of the payloads that are queued for sending to the worker."""
 
     def redirect(self) -> None:
         """Redirects the worker to the next leader and closes the stream."""
@@ -63,7 +64,7 @@ class WorkerStream(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """One stream of one worker process."""
+    """The leader's record of one connection from a worker process."""
 
     worker_id: str
     instance_id: str
@@ -79,11 +80,11 @@ class Session:
     # accept it. `host` is then empty.
     refused_join: JoinHost | None = None
     reads_shards: bool = False  # if False, the worker serves only the shard that it is connected to
-    has_backlog: bool = False  # whether its worker was last told that ready runs wait for it
+    has_backlog: bool = False  # whether the worker was last told that ready runs wait for it
     last_heartbeat_time_ms: int = 0
     draining: bool = False
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
-    quiet: bool = False  # its heartbeats are overdue, so the worker may be frozen
+    quiet: bool = False  # the worker's heartbeats are overdue, so it may be frozen
     credit: int = 0  # free slots as last reported by the worker; 0 until its first report
     granting: int = 0
     granting_bytes: int = 0
@@ -93,7 +94,9 @@ class Session:
     unseen: deque[tuple[int, int, int]] = field(default_factory=deque)
     unseen_items: int = 0
     turn: int = 0  # round-robin position: of equally loaded sessions, the lowest gets runs next
-    offer: Offer | None = None  # its queues, handlers and features; None unless attached
+    # The queues, handlers and features that the worker serves. None before `Sessions.attach` and
+    # after the session ends.
+    offer: Offer | None = None
 
     def free(self) -> int:
         if self.draining or self.quiet:
@@ -109,14 +112,14 @@ class Session:
 
     @property
     def has_joined(self) -> bool:
-        """Whether the roster has accepted its host."""
+        """Whether the worker's host has been accepted into the roster for `each_host` jobs."""
         return features.host_feature(self.host) in self.features
 
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
 
     def send(self, runs: list[Assigned], total_bytes: int) -> None:
-        """Sends granted runs, in several frames if their payloads need it."""
+        """Sends granted runs to the worker, in several frames if they are too large for one."""
         for frame in _frames(runs) if total_bytes > FRAME_BYTES_MAX else (runs,):
             self.seq += 1
             self.unseen.append((self.seq, len(frame), frame[0][0].last_token))
@@ -133,7 +136,7 @@ class WorkerInfo:
     queues: tuple[str, ...]
     handlers: tuple[str, ...]
     slots: int
-    busy: int  # leases it holds
+    busy: int  # number of leases that the worker holds
     last_heartbeat_time_ms: int  # UTC milliseconds
     draining: bool
     sdk: str
@@ -141,30 +144,32 @@ class WorkerInfo:
     host: str = ""
 
 
-Ranked = tuple[float, int, Session]  # share of slots in use, `Session.turn`, session
+Ranked = tuple[float, int, Session]  # the fraction of slots in use, `Session.turn`, and the session
 
 
 @dataclass(slots=True)
 class _Fleet:
     """The sessions with the same queues, handlers and features, ordered by load."""
 
-    # Each session's current item in `heap`; None if it has no free slot.
+    # The valid item of each session in `heap`, or None if the session has no free slot.
     ranks: dict[Session, Ranked | None] = field(default_factory=dict)
-    heap: list[Ranked] = field(default_factory=list)  # items that differ from `ranks` are outdated
-    changed: set[Session] = field(default_factory=set)  # sessions to be ranked again
+    # an item is outdated unless it is also in `ranks`
+    heap: list[Ranked] = field(default_factory=list)
+    # sessions whose place in `heap` must be recomputed
+    changed: set[Session] = field(default_factory=set)
 
 
 class Sessions:
-    """The sessions of the current term.
+    """The worker sessions that this leader has accepted in the current term.
 
     Args:
-        wake: called when a session may have gained room.
+        wake: called when a worker may be able to take more runs.
 
     Attributes:
-        watchers: set when a session starts, ends or begins to drain.
+        watchers: events that are set when a session starts, ends or begins to drain.
         by_host: the sessions that have a host name, by queue and host.
         on_hosts: called when `by_host` or the roster has changed.
-        on_old_worker: called with each new session whose worker does not know shards.
+        on_old_worker: called with each new session whose worker does not support shards.
     """
 
     def __init__(
@@ -183,7 +188,8 @@ class Sessions:
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
         self._fleets: dict[Offer, _Fleet] = {}  # has no entry for an `Offer` without sessions
         self._turns = itertools.count(1)
-        # Reason and deadline, by instance id, until the worker confirms that it is draining.
+        # The reason and deadline of each drain request that its worker has not confirmed yet, by
+        # the worker's instance id.
         self._asked_to_drain: dict[str, tuple[str, int | None]] = {}
 
     def __len__(self) -> int:
@@ -196,7 +202,7 @@ class Sessions:
         return self._sessions.get(instance_id)
 
     def reset(self, ready: ReadyOrder) -> None:
-        """Redirects every worker at the end of a term, and adopts the next term's ready order."""
+        """Disconnects every worker when the term ends. `ready` is the next term's `ReadyOrder`."""
         for session in list(self):
             session.offer = None
             session.stream.redirect()
@@ -232,7 +238,7 @@ class Sessions:
         self._wake()
 
     def detach(self, session: Session) -> None:
-        """Forgets a session. Its leases stay until they expire or are renewed by its next one."""
+        """Removes a session. Its leases remain, so the worker can reconnect and renew them."""
         offer, session.offer = session.offer, None
         if offer is None:
             return
@@ -262,10 +268,10 @@ class Sessions:
     # -- room and load -----------------------------------------------------------------------------
 
     def credit(self, session: Session, *, slots: int, seen_assign_seq: int) -> list[int]:
-        """Records how many slots are free after the assignments up to `seen_assign_seq`.
+        """Records a worker's free slots, which reflect its assignments up to `seen_assign_seq`.
 
         Returns:
-            The fencing tokens of the leases that count as confirmed, because the worker has now
+            The fencing tokens whose leases this report confirms, because the worker has now
                 acknowledged all its assignments with those tokens.
         """
         session.credit = slots
@@ -280,7 +286,7 @@ class Sessions:
         return confirmed
 
     def reconsider(self, session: Session) -> None:
-        """Must be called when a session's load changes or it may have gained room."""
+        """Rechecks a session for dispatch. Call it when its load changes or it may have room."""
         if (offer := session.offer) is not None:
             self._fleets[offer].changed.add(session)
             if session.has_backlog and session.free() > 0:
@@ -295,13 +301,13 @@ class Sessions:
         return session.granting > 0 or (is_candidate and session.free() > 0)
 
     def end_turn(self, session: Session) -> None:
-        """Moves a session that was given runs behind others with the same load."""
+        """Puts a session that was just given runs last among the sessions with equal load."""
         assert session.offer is not None, "runs were picked for a detached session"
         session.turn = next(self._turns)
         self._fleets[session.offer].changed.add(session)
 
     def least_loaded(self, offer: Offer) -> Ranked | None:
-        """Of the sessions with this `Offer`, the one that gets runs next; None if all are full."""
+        """Returns the least loaded session that has this `Offer`, or None if all are full."""
         fleet = self._fleets.get(offer)
         if fleet is None:
             return None
@@ -376,12 +382,15 @@ class Sessions:
         )
 
     def lost(self) -> list[tuple[str, str, int]]:
-        """Worker processes with leases and no session: worker id, instance id, leases."""
+        """Lists disconnected workers that hold leases, as (worker id, instance id, lease count)."""
         return sorted(each for each in self._holders.processes() if each[1] not in self._sessions)
 
 
 def extra_bytes(run: Run) -> int:
-    """An upper estimate of what parameters, or the events of a summary, add to an assignment."""
+    """Estimates the most bytes that a run's assignment needs besides payload and checkpoint.
+
+    These bytes are the run's parameters or, for a notification that summarizes events, the events.
+    """
     if run.event is not None:
         return len(run.event.events) * SUMMARY_EVENT_BYTES
     return len(run.origin.params) + DEFAULTS_BYTES if run.template.params else 0
