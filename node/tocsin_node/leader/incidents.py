@@ -1,12 +1,13 @@
-"""Tells subscriptions when a cause begins to block their jobs, and when it no longer does.
+"""Tells subscriptions when a problem begins to block their jobs, and when it no longer does.
 
-Each pass compares what is wrong with the open incidents, which are replicated, and reports the
-difference. Whatever could not be reported, for example while a subscription was paused, is
-therefore reported later if it is still true. Only the timers are local. A new leader starts them
-again, which also gives the workers time to connect to it.
+Such a problem is an "incident", and the open incidents are replicated. Each pass compares them with
+the current problems, and reports the difference. A problem that could not be reported, for example
+while a subscription was paused, is therefore reported later if it still exists. Only the timers
+that delay reports are not replicated. A new leader restarts them, which also gives the workers time
+to connect to it.
 
-A worker can serve several queues and handlers, so all that lack a worker at about the same time
-form one incident.
+One worker can serve several queues and handlers. All the queues and handlers that lose their
+workers at about the same time therefore form one incident.
 """
 
 from __future__ import annotations
@@ -28,26 +29,31 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 LOOK_MS = 5_000
-LASTS_MS = 60_000  # before a condition is reported, so that restarting a worker causes no event
-GONE_MS = 10_000  # before its end is reported
-REST_FACTOR = 5  # after a long scan, the loop rests this many times as long
+# A problem is reported only once it has lasted this long, so restarting a worker causes no event.
+LASTS_MS = 60_000
+GONE_MS = 10_000  # the end of a problem is reported once it has been gone for this long
+REST_FACTOR = 5  # after scanning the jobs, the loop sleeps this many times as long as the scan took
 REST_MS_MAX = 60_000
-OPEN_MAX = 50  # incidents of one kind per subscription; further ones wait until one ends
-KEYS_MAX = 200  # per incident
-PARTS_MAX = 2_000  # pairs of a key and a namespace per incident
+OPEN_MAX = 50  # most open incidents of one kind per subscription; more wait until one ends
+KEYS_MAX = 200  # most problems, such as missing handlers, that one incident stands for
+PARTS_MAX = 2_000  # most pairs of a problem and an affected namespace per incident
 REPORTS_AT_ONCE = 20
 
 _Parts = tuple[tuple[str, tuple[str, ...]], ...]
 
 
 class _Timers:
-    """Measures how long things have been true. One that a pass does not mention starts again."""
+    """Measures how long each condition, identified by a key, has been continuously true.
+
+    A condition counts as true in a pass if that pass asks about its key. Otherwise its timer is
+    reset.
+    """
 
     def __init__(self) -> None:
         self._since: dict[Hashable, int] = {}
         self._before: dict[Hashable, int] = {}
         self._now_ms = 0
-        self.next_ms: int | None = None  # when the next one will have lasted long enough
+        self.next_ms: int | None = None  # when the next running timer expires
 
     def begin_pass(self, now_ms: int) -> None:
         self._before, self._since, self._now_ms, self.next_ms = self._since, {}, now_ms, None
@@ -63,7 +69,7 @@ class _Timers:
 
 
 class Incidents(LeaderLoop):
-    """Reports incidents. It examines no job while no subscription asks for them."""
+    """Reports when jobs become blocked or unblocked, if any subscription asks for that."""
 
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
         super().__init__("incidents")
@@ -78,7 +84,7 @@ class Incidents(LeaderLoop):
 
     @property
     def next_ms(self) -> int | None:
-        """When a pass may next have something to do, for a clock that can skip time."""
+        """When this loop may next have work. A virtual clock uses this to skip idle time."""
         if self._is_wanted and self._scanned != self._inputs():
             return max(self._scanned_ms + LOOK_MS, self._replica.clock.now_ms() + 1)
         return self._timers.next_ms
@@ -117,7 +123,11 @@ class Incidents(LeaderLoop):
         await self._wake.wait(None if self._is_asleep else max(LOOK_MS, rest_ms))
 
     def _reports(self, state: State, now_ms: int) -> Iterator[ReportIncident | None]:
-        """Yields None after each step; the state may change meanwhile."""
+        """Yields the commands that begin, update or end incidents.
+
+        It also yields None between steps, so that the caller can let the event loop run. The state
+        may change at those points.
+        """
         audiences: dict[str, Audience] = {}
         by_watched: dict[str, list[Audience]] = {}
         for watched, names in list(state.subscriptions.items()):
@@ -151,7 +161,7 @@ class Incidents(LeaderLoop):
     def _follow(
         self, state: State, audience: Audience, parts: list[OpenIncident], now_ms: int
     ) -> ReportIncident | None:
-        """Ends an open incident, or updates which conditions and namespaces it stands for."""
+        """Returns the command that ends an open incident or updates what it covers, if any."""
         first = parts[0]
         timer = first.subscription, first.incident.id
         jobs = list(filter(None, map(state.job, first.incident.jobs)))
@@ -181,7 +191,10 @@ class Incidents(LeaderLoop):
     def _begin(
         self, state: State, audience: Audience, counts: Counter[str]
     ) -> Iterator[ReportIncident | None]:
-        """Begins an incident for each condition that has lasted. `counts` has the open ones."""
+        """Yields a command that begins an incident for each problem that has lasted long enough.
+
+        `counts` holds the subscription's number of open incidents of each kind.
+        """
         subscription, timers = audience.subscription, self._timers
         name, groups = subscription.name, list[dict[str, Finding]]()
         workers: dict[str, Finding] = {}
@@ -218,7 +231,10 @@ def _audience(state: State, name: str) -> Audience | None:
 
 
 def _is_stopped(state: State, subscription: Job) -> bool:
-    """Whether a pause keeps deliveries from starting, so that they would arrive out of date."""
+    """Whether a subscription's queue or namespace is paused.
+
+    Its notifications could not start then, and would be out of date by the time they did.
+    """
     scopes = (
         (ScopeKind.NAMESPACE, namespace_of(subscription.name)),
         (ScopeKind.QUEUE, subscription.template.queue),

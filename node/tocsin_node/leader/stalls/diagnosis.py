@@ -1,7 +1,9 @@
-"""Finds why a job is blocked (its stalls), for reads, edits, `doctor` and notifications.
+"""Finds why a job is blocked. Each cause is returned as a `Stall`.
 
-To add a cause, define its `Kind`, and yield its `Stall` from a method in `Diagnosis.of`. If it can
-affect a job without waiting runs, also return such jobs from `suspects.suspects`.
+The API uses this when a job is read or edited, and so do `tocsin doctor` and notifications.
+
+To add a cause, define its `Kind`, and yield its `Stall` from a method that `Diagnosis.of` calls. If
+the cause can affect a job without waiting runs, also return such jobs from `suspects.suspects`.
 """
 
 from __future__ import annotations
@@ -23,12 +25,13 @@ from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
 from tocsin_node.planning.blocked_jobs import Blocked, BlockedJobs
 from tocsin_node.planning.causes import Causes
 
-RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
+RUNS_MAX = 1_000  # most waiting runs of one job that are examined
 _UPSTREAM_KINDS = {
     kind.name: kind for kind in (kinds.NEEDS_UNMET, kinds.UPSTREAM_FAILED, kinds.UPSTREAM_DELETED)
 }
 
-# The sessions that serve a queue and handler; None on a node that is not the leader.
+# A function that returns the worker sessions that serve a queue and handler. It returns None on a
+# node that is not the leader.
 Serving = Callable[[str, str], Sequence[Session] | None]
 
 
@@ -40,10 +43,10 @@ class _Waiting:
 
 
 class Diagnosis:
-    """Finds the stalls of jobs. It caches results across jobs, so create one for each response.
+    """Finds what blocks jobs. It caches results across jobs, so create one for each response.
 
     Args:
-        sees: Whether the caller may view a job. No stall names a job that it may not view.
+        sees: Returns whether the caller may view a job. Results name only jobs that it may view.
     """
 
     def __init__(
@@ -54,7 +57,7 @@ class Diagnosis:
         self._upstream = BlockedJobs(Causes(state), sees)
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
-        """The stalls of a job, or those it would have after an edit to `proposed`."""
+        """Returns what blocks a job, or what would block it after an edit to `proposed`."""
         spec = proposed or job.template
         return [
             *self._of_hold(job),
@@ -63,7 +66,7 @@ class Diagnosis:
         ]
 
     def _of_hold(self, job: Job) -> Iterator[Stall]:
-        """Yields a stall for an automatic pause, or for a manual pause that holds back due runs."""
+        """Yields a `Stall` if the job was paused automatically, or a pause holds back due runs."""
         if not (job.paused and holds.is_holding(self._state, job.name)):
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
@@ -85,7 +88,8 @@ class Diagnosis:
         current = spec.queue, spec.handler, ()
         routes = self._waiting(job, current)
         if all(route[:2] != current[:2] for route in routes) and not (job.paused or job.finished):
-            # No run waits for the current queue and handler; check what would stop the next one.
+            # No run waits on the job's current queue and handler, so check what would block its
+            # next run there.
             routes[current] = _Waiting()
         for route, waiting in routes.items():
             runs = waiting.count, tuple(waiting.names), waiting.since_ms
@@ -110,7 +114,10 @@ class Diagnosis:
             yield kinds.NO_WORKER, message
 
     def unserved(self, route: Route) -> str:
-        """Why no worker will take the runs of a route; "" if one may, or if that is not known."""
+        """Explains why no worker will take runs with this queue, handler and required features.
+
+        Returns "" if a worker may take them, or if this node does not know the workers.
+        """
         if route not in self._unserved:
             sessions = self._serving(*route[:2])
             known = sessions is not None
@@ -125,7 +132,8 @@ class Diagnosis:
     def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
         """Groups a job's waiting runs by route: their queue, handler and required worker features.
 
-        A run that is triggered for later counts only if an edit left it on an old queue or handler.
+        A run that was triggered for a future time is left out, unless it still uses a queue or
+        handler that an edit has since replaced.
         """
         own = self._state.run_indexes.get(job.name)
         if own is None:

@@ -1,7 +1,8 @@
-"""Groups the stalls of the jobs that each subscription watches into conditions.
+"""Groups the causes that block jobs (`Stall`s) into problems, for each subscription.
 
-A condition has a key that stays the same while its description changes. The keys are stored in open
-incidents, so a release must keep their meaning:
+One problem, also called a condition, can block many jobs. It has a key that stays the same while
+its description changes. The keys are stored in open incidents, so a release must keep their
+meaning:
 
     job NAME            that job is held, has failed or was deleted, and blocks itself or others
     KIND SUBJECT        any other kind of stall, except for a missing worker
@@ -31,25 +32,28 @@ from tocsin_node.leader.stalls.kinds import Stall
 from tocsin_node.leader.stalls.suspects import Seen, suspects
 
 JOBS_NAMED = 10
-HANDLERS_MAX = 50  # beyond this many missing handlers, a queue has one condition for all of them
-CONDITIONS_MAX = 1_000  # per subscription and kind of key, besides those already reported
+# If a queue lacks workers for more handlers than this, that is reported as one problem.
+HANDLERS_MAX = 50
+# Most problems of one kind that a scan keeps per subscription, besides those already reported.
+CONDITIONS_MAX = 1_000
 NAMES_PER_STEP = 200
 
-# Of several stalls with one key, the kind that comes first here describes the condition.
+# One job can block others for several reasons at once. The problem is then described by the reason
+# that comes first here.
 _ROOTS = kinds.AUTO_PAUSED, kinds.HELD, kinds.NEEDS_UNMET
 _HIDE_WORKERS = kinds.QUEUE_PAUSED, kinds.NOT_GRANTED
 
 
 @dataclass(slots=True)
 class Finding:
-    """One condition, as far as it concerns one subscription."""
+    """One problem, such as a paused queue, with the jobs that it blocks for one subscription."""
 
     stall: Stall
     namespaces: dict[str, None] = field(default_factory=dict)
-    is_blocking: bool = False  # False: a handler is missing, but no run waits for it yet
-    # The other fields leave out the jobs that must not be reported, such as silenced ones.
+    is_blocking: bool = False  # False if no worker offers a handler, but no run waits for it yet
+    # The fields below leave out the jobs that must not be reported, such as silenced ones.
     is_reportable: bool = False
-    has_variants: bool = False  # its stalls have different messages
+    has_variants: bool = False  # whether the problem's message differs between the blocked jobs
     jobs: list[str] = field(default_factory=list)
     job_count: int = 0
     run_count: int = 0
@@ -57,7 +61,8 @@ class Finding:
 
     def add(self, job: str, stall: Stall, *, is_blocking: bool) -> None:
         self.has_variants |= bool(self.jobs) and stall.message != self.stall.message
-        # The repairs of one cause differ only in their end, so the greatest covers the others.
+        # For the same cause, the suggested `tocsin job repair` commands differ only in their `--to`
+        # time. Keep the command that sorts last, because its range includes the other ranges.
         is_wider = stall.message == self.stall.message and stall.fix > self.stall.fix
         if not self.jobs or is_wider or _order(stall) < _order(self.stall):
             self.stall = stall
@@ -78,11 +83,11 @@ def _order(stall: Stall) -> tuple[int, str]:
 
 @dataclass(slots=True)
 class Audience:
-    """A subscription to `blocked` or `unblocked`, and what a scan finds for it."""
+    """A subscription to `blocked` or `unblocked` events, with the problems found for it."""
 
     subscription: Job
     notify: Notify
-    told: set[str] = field(default_factory=set)  # the keys of its open incidents
+    told: set[str] = field(default_factory=set)  # keys of the problems already reported to it
     findings: dict[str, Finding] = field(default_factory=dict)
     _counts: Counter[str] = field(default_factory=Counter)
 
@@ -101,7 +106,11 @@ class Audience:
             finding.add(job, stall, is_blocking=is_blocking)
 
     def choose_handler_keys(self) -> Iterator[None]:
-        """Lets either a queue's `handlers` key or its `handler` keys be reported."""
+        """Chooses for each queue between reporting its missing handlers together or one by one.
+
+        They are reported together, under the key `handlers QUEUE`, if there are too many or if they
+        were already reported that way. The findings for the other form are muted.
+        """
         for key, finding in self.findings.items():
             if key.startswith("handler"):
                 queue = finding.stall.subject
@@ -113,7 +122,7 @@ class Audience:
 
 
 class JobsByRoute:
-    """The active jobs by namespace, queue and handler. It is rebuilt on demand after an edit."""
+    """Indexes active jobs by namespace, queue and handler. `refresh` rebuilds it after an edit."""
 
     def __init__(self) -> None:
         self.names: dict[tuple[str, str, str], list[str]] = {}
@@ -138,10 +147,13 @@ def _batches(state: State) -> Iterator[list[str]]:
 
 
 class FindingScan:
-    """Fills in the findings of audiences. While nothing is wrong, it examines only the suspects.
+    """Finds the problems that block jobs, and adds them to each subscription's `Audience`.
+
+    While no worker is missing and no queue or namespace is paused, it examines only the jobs that
+    `suspects` returns.
 
     Args:
-        audiences: By their keys in `State.subscriptions`.
+        audiences: The subscriptions, by the name of the job or namespace that they watch.
     """
 
     def __init__(
@@ -153,11 +165,11 @@ class FindingScan:
         self._serving = functools.cache(sessions.serving)
         self._diagnoses: dict[str, Diagnosis] = {}
         self._attended: set[str] = set()  # queues with a worker that responds
-        self._served: set[str] = set()  # those where such a worker is not draining
+        self._served: set[str] = set()  # queues with a worker that responds and is not draining
         self._lacks_worker = False
 
     def steps(self, by_route: JobsByRoute) -> Iterator[None]:
-        """Yields after each step; the state may change meanwhile."""
+        """Runs the scan, yielding after each small step. The state may change between steps."""
         for session in list(self._sessions):
             if not session.quiet:
                 self._attended.update(session.queues)
@@ -171,7 +183,7 @@ class FindingScan:
         yield from done.free()
 
     def _candidates(self, by_route: JobsByRoute) -> Iterator[str | None]:
-        """The suspects, and then the jobs whose next run would be blocked."""
+        """Yields the jobs that may be blocked now, and then those whose next run would be."""
         state = self._state
         yield from suspects(state, _batches(state))
         is_troubled = self._lacks_worker
@@ -201,7 +213,7 @@ class FindingScan:
         return is_watched and state.sharding.owns(namespace) and not state.moves.halts(namespace)
 
     def _diagnosis(self, namespace: str) -> Diagnosis:
-        """The diagnosis for a viewer of one namespace, or of all if it is empty."""
+        """Returns a `Diagnosis` that may name only the jobs of `namespace`, or any job for ""."""
         if namespace not in self._diagnoses:
             self._diagnoses[namespace] = Diagnosis(
                 self._state,
@@ -246,7 +258,9 @@ class FindingScan:
             group = "job" if stall.kind.about_job else stall.kind.name
             yield _Condition(f"{group} {stall.subject}", stall, True, False)
             if stall.kind in _HIDE_WORKERS and stall.route is not None:
-                # Pausing a queue does not bring its worker back, so it must not end that incident.
+                # The queue is paused or not granted to the namespace, and it may also lack a
+                # worker. Record the missing worker without announcing it, so that an incident that
+                # is already open for that worker does not end.
                 is_idle = False
                 if (missing := _missing_worker(diagnosis, stall.route)) is not None:
                     yield from self._of_workers(missing, is_blocking=True, is_hidden=True)
@@ -276,7 +290,7 @@ class _Condition(NamedTuple):
     key: str
     stall: Stall
     is_blocking: bool
-    is_hidden: bool  # another condition stands for it
+    is_hidden: bool  # not announced, because a broader problem is reported instead
 
 
 def _missing_worker(diagnosis: Diagnosis, route: Route) -> Stall | None:

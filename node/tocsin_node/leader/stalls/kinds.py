@@ -1,4 +1,4 @@
-"""The causes that block a job (stalls), and how each is reported."""
+"""Defines the causes that can block a job (each is a `Stall`), and how each is reported."""
 
 from __future__ import annotations
 
@@ -7,17 +7,20 @@ from dataclasses import dataclass
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.paused_restore import PAUSE_NOTE
 
-EXAMPLES = 5  # most run or job names listed for one stall
+EXAMPLES = 5  # most runs or jobs that are named as examples for one cause
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One cause. Its texts may contain `{subject}`, and `fix` also `{job}`.
+    """One kind of cause that can block a job, with the texts that describe it.
+
+    `summary` and `fix` may contain the placeholder `{subject}`, and `fix` may also contain `{job}`.
 
     Attributes:
         summary: The message for the monitor role, which may not learn the names of jobs or
             handlers.
-        about_job: The subject is a job, so only its viewers may see it.
+        about_job: Whether the subject is a job. Only callers who may view that job may see its
+            name.
     """
 
     name: str
@@ -86,9 +89,11 @@ class Stall:
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_ms: int | None = None
-    fix: str = ""  # overrides the kind's `fix`
-    blocked_by: str = ""  # the run that failed
-    route: Route | None = None  # of its runs, if the cause concerns a queue
+    fix: str = ""  # the command or advice that removes the cause; "" means the kind's `fix`
+    blocked_by: str = ""  # the failed upstream run that is the cause, if any
+    # The queue, handler and required worker features of the blocked runs, if the cause concerns a
+    # queue.
+    route: Route | None = None
 
     def fix_for(self, job: str) -> str:
         if self.kind is QUEUE_PAUSED and PAUSE_NOTE in self.message:

@@ -1,4 +1,4 @@
-"""Finds the jobs that can have a stall, without scanning the others."""
+"""Finds the jobs that may be blocked, if possible without scanning all jobs."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class Seen:
         self._shards = [set[str]() for _ in range(SHARDS)]
 
     def add(self, name: str) -> bool:
-        """Returns whether the name is new."""
-        # Choose the set by the high bits of the hash, because each set uses the low bits
-        # internally.
+        """Adds a name, and returns whether it was new."""
+        # Choose the set by the high bits of the hash. A set places its items by the low bits, so
+        # names with equal low bits would collide.
         shard = self._shards[(hash(name) >> 32) % SHARDS]
         is_new = name not in shard
         shard.add(name)
@@ -53,7 +53,8 @@ def _waiting_or_paused(state: State, batches: Iterable[list[str]]) -> Iterator[s
 def suspects(state: State, batches: Iterable[list[str]]) -> Iterator[str | None]:
     """Yields the jobs that have waiting runs, a pause, or an upstream job that may be broken.
 
-    A job may be repeated. None lets the caller yield to the event loop.
+    A job may be repeated. None is yielded in between, so that the caller can let the event loop
+    run.
 
     Args:
         batches: The names of all jobs, in short lists. They are read only if many runs wait.

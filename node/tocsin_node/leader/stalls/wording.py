@@ -1,4 +1,4 @@
-"""Describes findings as an incident."""
+"""Builds the `Incident` that tells a subscription why its jobs are blocked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ MESSAGE_CHARS_MAX = 500
 
 
 def incident_of(id_: str, findings: dict[str, Finding], since_ms: int) -> Incident:
-    """One condition, or several missing workers. The first finding is the main one."""
+    """Builds the incident for one problem, or for several problems that are all missing workers.
+
+    The first finding supplies the incident's kind and subject.
+    """
     every = list(findings.values())
     stall = every[0].stall
     jobs = list(dict.fromkeys(job for finding in every for job in finding.jobs))
@@ -53,7 +56,11 @@ def _message(key: str, finding: Finding) -> str:
 
 
 def at_its_end(state: State, incident: Incident) -> Incident:
-    """Points out if the runs stopped waiting although the time that they needed still failed."""
+    """Returns the incident as it is reported when it ends.
+
+    If runs were waiting for an upstream run that is still failed, the message gains a note. Without
+    it, the end of the incident would suggest that the upstream run had been fixed.
+    """
     root = state.runs.get(incident.blocked_by)
     if incident.kind != kinds.NEEDS_UNMET.name or root is None or root.state is not RunState.FAILED:
         return incident
