@@ -18,12 +18,13 @@ TEXT_CHARS_MAX = 1_024
 
 
 class AlarmEvents(LeaderLoop):
-    """Reports changes in the alarms. It does nothing while no subscription asks for them."""
+    """Reports changes in the cluster's alarms. It is idle unless a subscription asks for them."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("alarm events")
         self._replica = replica
-        # By kind of alarm: when its count began to differ from the count last reported.
+        # For each kind of alarm whose number differs from the number last reported, when that
+        # difference was first seen.
         self._since: dict[str, int] = {}
         self._idle = False
         replica.subscribe(self._on_changes)
@@ -49,7 +50,8 @@ class AlarmEvents(LeaderLoop):
             if len(active.get(kind, ())) != _count(self._replica, kind)
         }
         for kind, since_ms in list(self._since.items()):
-            # A subscription whose namespace is moving would miss the event.
+            # Delay the report while a subscription's namespace is moving to another shard, because
+            # that subscription would miss the event.
             is_halted = any(map(state.moves.halts, state.subscriptions.get(ALARM_WATCHERS, ())))
             if now_ms - since_ms >= LASTS_MS and not is_halted:
                 texts = active.get(kind, [])
@@ -67,7 +69,7 @@ class AlarmEvents(LeaderLoop):
 
 
 def leader_alarms(replica: Replica) -> dict[str, list[str]]:
-    """The alarms of one shard's leader, by kind."""
+    """Returns the texts of this leader's alarms by kind, including one per unreachable node."""
     peers = replica.engine.peer_status()
     down = [
         f"node {peer.id} is not connected to the leader" for peer in peers if not peer.reachable

@@ -44,7 +44,8 @@ class Backfills(LeaderLoop):
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
-        # Any entry may make room for a backfill, for example by ending a run or deleting a job.
+        # Any log entry may let a backfill create more runs, for example by ending a run or deleting
+        # a job.
         if self._loop is not None and self._replica.state.wide_active:
             self._wake.set()
 

@@ -1,11 +1,12 @@
 """The leader loop that performs bulk operations (wide changes) in bounded pieces.
 
-It chooses the jobs that an operation affects and decides when it has finished. The state machine
-checks each step; core/rules/bulk.py also explains how to add a kind of operation. A new leader
-continues from the cursor in the state, and repeating a step has no effect.
+It chooses the jobs that an operation affects and decides when the operation has finished. The state
+machine checks each step; core/rules/bulk.py also explains how to add a kind of operation. Jobs are
+handled in order of name, and the state stores the last finished name (the "cursor"). A new leader
+continues from there, and repeating a step has no effect.
 
 Each piece is proposed after the previous one has been applied, so a large operation does not starve
-other work. The ticker replans jobs that come due before the walk reaches them.
+other work. If a job comes due before the operation reaches it, the ticker replans that job.
 """
 
 from __future__ import annotations
@@ -28,20 +29,20 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 # Most jobs in one piece of a bulk operation. Applying a piece blocks the event loop.
 PIECE_MAX = 200
-PIECE_DECISIONS_MAX = 1_000  # a piece ends once its steps decide this many occurrences
-SCAN_NAMES = 5_000  # this many names are sorted before other tasks get to run
+PIECE_DECISIONS_MAX = 1_000  # a batch of commands is full once it decides this many occurrences
+SCAN_NAMES = 5_000  # number of job names sorted between yields to the event loop
 
 log = logging.getLogger(__name__)
 
 
 class Walk:
-    """Defines one kind of bulk operation.
+    """Defines how one kind of bulk operation goes through the jobs that it affects.
 
     Args:
-        names: returns every name that the operation may affect, in any order. Each leader calls it
-            once, so jobs created later must not need the operation.
-        step: returns the next command for a name at a given time, or None if the name is done.
-        weight: the cost of a command, in decided occurrences.
+        names: returns the name of every job that the operation may affect, in any order. Each
+            leader calls it once, so jobs created later must not need the operation.
+        step: returns the next command for a job at a given time, or None if the job is done.
+        weight: returns the cost of a command, as the number of occurrences that it decides.
     """
 
     def __init__(
@@ -71,12 +72,13 @@ class BulkOperations(LeaderLoop):
         self._may_plan_zones = may_plan_zones
         self._walked = 0  # id of the operation that `_names` belongs to
         self._names: Iterator[str] = iter(())
-        # The last name that is done. It is reset to "" once it has been written to the Raft log.
+        # The name of the last job that the operation has finished with. It is reset to "" once it
+        # has been written to the Raft log.
         self._cursor = ""
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
-        """Makes the first pass reload the names from the cursor in the state."""
+        """Makes the first pass list the remaining jobs again, from the progress in the state."""
         self._walked = 0
 
     async def _clean_up(self) -> None:
@@ -89,7 +91,7 @@ class BulkOperations(LeaderLoop):
             self._wake.set()
 
     async def _pass(self) -> None:
-        """Performs one piece of the oldest operation, or sleeps until there is one."""
+        """Handles the next few jobs of the oldest bulk operation, or sleeps until there is one."""
         active = self._replica.state.wide_active.values()
         change = next((each for each in active if each.kind in WALKS), None)
         if change is None:
@@ -101,7 +103,7 @@ class BulkOperations(LeaderLoop):
         try:
             await self._piece(change)
         except BaseException:
-            self._walked = 0  # reload the names, so that this piece is retried
+            self._walked = 0  # list the remaining jobs again, so that the failed ones are retried
             raise
 
     async def _piece(self, change: BulkOperation) -> None:
@@ -111,17 +113,20 @@ class BulkOperations(LeaderLoop):
             log.info("wide change %d (%s %s) finished", change.id, change.kind, change.subject)
             return
         await self._process(change, names)
-        self._cursor = names[-1]  # written to the Raft log together with the next piece
+        self._cursor = names[-1]  # this progress is logged with the next batch of commands
 
     async def _next_names(self, change: BulkOperation) -> list[str]:
-        """The names of the next piece, in sorted order."""
+        """Returns the names of the next jobs to handle, up to `PIECE_MAX`, in sorted order."""
         if self._walked != change.id:
             self._names, self._cursor = await self._in_order(change), ""
             self._walked = change.id
         return list(islice(self._names, PIECE_MAX))
 
     async def _in_order(self, change: BulkOperation) -> Iterator[str]:
-        """The names after the cursor, sorted in chunks so as not to block the event loop."""
+        """Returns the names of the jobs that an operation has yet to handle, in sorted order.
+
+        The names are sorted in chunks, so as not to block the event loop.
+        """
         names = list(WALKS[change.kind].names(self._replica.state, change))
         sorted_parts = []
         async for part in TimeSlice(self._replica.clock).parts(names, SCAN_NAMES):
@@ -129,7 +134,7 @@ class BulkOperations(LeaderLoop):
         return heapq.merge(*sorted_parts)
 
     async def _process(self, change: BulkOperation, names: list[str]) -> None:
-        """Proposes steps until all the names are done."""
+        """Proposes commands until the operation has nothing left to do for the named jobs."""
         left: list[str] = names
         while left:
             batch, left = await self._plan(change, left)
@@ -146,7 +151,7 @@ class BulkOperations(LeaderLoop):
     async def _plan(
         self, change: BulkOperation, names: list[str]
     ) -> tuple[dict[str, Command], list[str]]:
-        """Plans one batch. Returns the next command by name, and the names that did not fit."""
+        """Plans one batch. Returns each job's next command, and the jobs that did not fit."""
         walk, clock = WALKS[change.kind], self._replica.clock
         batch: dict[str, Command] = {}
         weight = 0
@@ -163,7 +168,7 @@ class BulkOperations(LeaderLoop):
         return batch, list(islice(waiting, None))
 
     def _step(self, walk: Walk, change: BulkOperation, name: str) -> Command | None:
-        """The next command for one name. A job that cannot be planned is skipped with an alert."""
+        """Returns a job's next command, if any. If planning fails, raises an alert instead."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         try:
             return walk.step(state, change, name, now_ms)
@@ -185,7 +190,8 @@ class BulkOperations(LeaderLoop):
         return bool(found)
 
 
-# Expected rejections: the job was edited, deleted or replanned meanwhile. It is checked again.
+# These rejections are expected: the job was edited, deleted or replanned after the command was
+# planned. The loop then plans that job again.
 _CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND})
 
 

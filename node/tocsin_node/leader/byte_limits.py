@@ -1,7 +1,8 @@
-"""Stores the cluster's byte limits: the leader's settings, or the defaults in a new cluster.
+"""Replicates the cluster's limits on the total size of outputs, payloads and checkpoints.
 
-A cluster created before these limits existed gets no defaults, so that an upgrade drops nothing.
-The alarm for every replicated limit that is full is registered here too.
+The limits come from the leader's configuration, and a new cluster has defaults. A cluster created
+before these limits existed gets no defaults, so that an upgrade drops no data. This module also
+registers the alarm that is raised when any replicated limit is reached.
 """
 
 from __future__ import annotations
@@ -21,20 +22,21 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20)
-# A cluster whose incarnation id ends in this suffix gets the default limits. This is not a field of
-# its own, because members on older releases must be able to read a cluster's first log entry.
+# A cluster whose incarnation id ends in this suffix gets the default limits. A suffix is used
+# instead of a new command field, because members on older releases must be able to read a cluster's
+# first log entry.
 _GETS_DEFAULTS = "000000b5"
 
 log = logging.getLogger(__name__)
 
 
 def first_incarnation() -> str:
-    """A random name for a new cluster, which marks it as getting the default limits."""
+    """Returns a random incarnation id for a new cluster, marked so that it gets default limits."""
     return secrets.token_hex(12) + _GETS_DEFAULTS
 
 
 def wanted_limits(replica: Replica) -> ByteLimits:
-    """Each limit as configured on this node, otherwise as stored, otherwise its default."""
+    """Returns each byte limit from this node's configuration, else the state, else the default."""
     config, stored = replica.config.limits, replica.state.byte_limits
     default = DEFAULTS if replica.state.incarnation.endswith(_GETS_DEFAULTS) else ByteLimits()
     return ByteLimits(
@@ -74,7 +76,8 @@ class ByteLimitKeeper(LeaderLoop):
         if replica.state.schema < SetByteLimits.schema:
             await self._wake.wait(None)
         elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
-            # Applying this command also evicts outputs, so it is repeated until they fit.
+            # Each `SetByteLimits` also evicts some run outputs that exceed the limit, so it is
+            # proposed again until the remaining outputs fit.
             await replica.execute(SetByteLimits(wanted), reserved=True)
         else:
             for warning in limit_warnings(replica):
@@ -83,7 +86,7 @@ class ByteLimitKeeper(LeaderLoop):
 
 
 def limit_alarms(state: State) -> Iterator[str]:
-    """The alarms of all replicated limits that namespaces share."""
+    """Yields an alarm for each replicated limit that namespaces share and that is reached."""
     yield from capacity.alarms(state)
     for followers, limit, label in (
         (state.dependants, dependants.DEPENDANTS_MAX, "dependent jobs"),

@@ -16,21 +16,23 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
 POLL_MS = 1_000
-# A clock measurement can be missing briefly, so an alarm is logged only after this many passes.
+# An alarm is logged only after this many passes in a row have found it, because a measurement of a
+# peer's clock can be missing briefly.
 PASSES_BEFORE_ALARM = 3
 
 log = logging.getLogger(__name__)
 
 
 class ClockKeeper(LeaderLoop):
-    """Watches the cluster clock while this node leads."""
+    """Records changes of the source of cluster time, and logs clock alarms, while leading."""
 
     def __init__(self, replica: Replica, fitness: NodeFitness) -> None:
         super().__init__("clock keeper")
         self._replica = replica
         self._fitness = fitness
-        # What was last written to the Raft log: the source of cluster time, the trusted node, and
-        # how far the time had been set forward in total (ms).
+        # The values last written to the Raft log: the source of cluster time, the node whose clock
+        # an operator chose, if any, and the total milliseconds by which the time had been set
+        # forward.
         self._logged = ("", "", 0)
         self._seen: dict[str, int] = {}  # consecutive passes in which each alarm was active
 

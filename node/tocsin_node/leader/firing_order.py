@@ -1,11 +1,11 @@
 """The order in which due jobs fire, when more are due than the leader can fire at once.
 
-The jobs that come due in one second form a wave. Waves take turns, so a job never waits for the
-herd of an earlier second. Within a wave, every namespace's first job goes before any second one;
-then higher priorities go first, and namespaces take turns. Every wave is finite, so no job starves.
+The jobs that come due in the same second form a "wave". Waves take turns, so a job never waits for
+the whole herd of an earlier second. Within a wave, each namespace first fires one job. After that,
+higher priorities go first, and namespaces take turns. Every wave is finite, so no job starves.
 
-The order holds names and is only a hint: a name may repeat or be outdated, so the caller checks
-each against the state. It is not replicated.
+The order holds job names and is only a hint: a name may repeat or be outdated, so the caller checks
+each against the state. The order is not replicated.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from tocsin_node.runtime.gathering import GATHER_MS
 PRIORITIES = 10
 # After this many jobs that came due in one second have fired, those of another second get a turn.
 WAVE_TURN = 50
-# If more jittered jobs than this are due in one second, they are "gathered": they fire in batches,
-# at multiples of GATHER_MS.
+# If more jobs with jitter than this are due in one second, they fire in batches at multiples of
+# GATHER_MS ("gathering"), instead of each at its exact due time. That takes fewer log entries.
 GATHER_ABOVE = 200
 
 
@@ -33,7 +33,8 @@ class _Wave:
     def __init__(self) -> None:
         self.count = 0
         self._lanes: dict[str, dict[int, deque[str]]] = {}  # by namespace and priority
-        # For each namespace that has not fired a job yet, its FIFOs by priority. These go first.
+        # The FIFOs, by priority, of each namespace that has not fired a job in this wave yet. Each
+        # of these namespaces fires one job before any other namespace gets a turn.
         self._first: deque[dict[int, deque[str]]] = deque()
         self._turns: list[deque[deque[str]]] = [deque() for _ in range(PRIORITIES)]
         self._top = 0  # no priority above this one has jobs left in `_turns`
@@ -52,7 +53,7 @@ class _Wave:
         self.count += 1
 
     def pop(self) -> str:
-        """The next name. The wave must not be empty."""
+        """Removes and returns the name of the next job to fire. The wave must not be empty."""
         self.count -= 1
         if self._first:
             lanes = self._first.popleft()
@@ -69,20 +70,21 @@ class _Wave:
 
 
 class FiringOrder:
-    """Jobs that are due, or will be within seconds.
+    """Orders the jobs that are due, or will be within seconds, for firing.
 
     Args:
-        priority_of: the effective priority, given a namespace and a job's own priority.
+        priority_of: returns the effective priority, given a namespace and a job's own priority.
 
     Attributes:
-        gathers_until_ms: the end of the last second in which fires were gathered.
+        gathers_until_ms: the end of the latest second in which so many jobs were due that they were
+            fired in batches; see `GATHER_ABOVE`.
     """
 
     def __init__(self, priority_of: Callable[[str, int], int]) -> None:
         self._priority_of = priority_of
-        self._waves: dict[int, _Wave] = {}  # the jobs due in each second; never an empty group
-        self._future: list[int] = []  # heap of the keys of `_waves` that are not due yet
-        self._rotation: deque[int] = deque()  # the keys of `_waves` that are due, in turn order
+        self._waves: dict[int, _Wave] = {}  # the jobs due in each second; no wave is empty
+        self._future: list[int] = []  # heap of the seconds in `_waves` that are not due yet
+        self._rotation: deque[int] = deque()  # the seconds in `_waves` that are due, taking turns
         self._turn_left = WAVE_TURN
         # Jobs that are due between whole seconds, as a heap of (due time, name, namespace,
         # priority). Each moves to `_waves` when it is due.
@@ -150,7 +152,7 @@ class FiringOrder:
         return name
 
     def next_ms(self) -> int | None:
-        """When `advance` next has something to do; None if nothing is known."""
+        """When `advance` must next be called for a job that comes due; None if there is none."""
         times = [self._future[0] * SECOND_MS] if self._future else []
         if self._jittered:
             due_ms = self._jittered[0][0]

@@ -1,4 +1,8 @@
-"""Follows which hosts are absent, and applies `host_wait` and the overlap policy on each host."""
+"""Tracks which hosts of `each_host` jobs are absent, and ends child runs that must not wait.
+
+A child run ends when its host has been absent for the job's `host_wait`, or when the job's overlap
+policy skips, merges or replaces it on that host.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +24,20 @@ from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-GRACE_MS = 5_000  # a host is absent after this long without a session; allows for elections
+# A host is marked absent once none of its workers has been connected for this long. The delay gives
+# workers time to reconnect after an election.
+GRACE_MS = 5_000
 PAUSE_MS = 50  # minimum sleep between passes, so that one pass handles a burst of changes
 BATCH_MAX = 250
-# Most workers that one pass asks to reconnect once a full roster has room, since they all compete
-# for that room.
+# When a full roster has room again, one pass asks at most this many of the refused workers to
+# reconnect, because they all compete for that room.
 REJOINS_MAX = 20
 
 log = logging.getLogger(__name__)
 
 
 class _End(NamedTuple):
-    """The arguments of `EndChildren`."""
+    """How to end a child run, as the last arguments of the `EndChildren` command."""
 
     reason: str
     fail: bool = False
@@ -53,10 +59,10 @@ class Hosts(LeaderLoop):
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
         super().__init__("hosts")
         self._replica, self._sessions = replica, sessions
-        # by queue and host, when it was first seen offline
+        # For each (queue, host) without a connected worker, when this leader first noticed that.
         self._unseen: dict[tuple[str, str], int] = {}
         self._begun_ms = 0  # time of this term's first pass
-        self._is_idle = False  # the last pass found no hosts
+        self._is_idle = False  # whether the last pass found no hosts
         self.next_ms: int | None = None
         sessions.on_hosts = self._wake.set
         replica.subscribe(self._on_changes)
@@ -65,7 +71,8 @@ class Hosts(LeaderLoop):
         self._unseen, self._begun_ms = {}, 0
 
     def _on_changes(self, changes: Changes) -> None:
-        if self._is_idle and changes.state.roster.hosts:  # they came from another shard
+        # The roster has gained hosts, for example with a namespace that moved from another shard.
+        if self._is_idle and changes.state.roster.hosts:
             self._wake.set()
         if self._loop is None or not changes.state.families.lanes:
             return
@@ -96,7 +103,7 @@ class Hosts(LeaderLoop):
         self.next_ms = min(time_ms, self.next_ms or time_ms)
 
     def _admit_refused(self) -> None:
-        """Makes workers that a full roster refused reconnect, a few at a time, once it has room."""
+        """Once a full roster has room, makes a few of the workers that it refused reconnect."""
         state = self._replica.state
         admitted = (
             session
@@ -108,7 +115,10 @@ class Hosts(LeaderLoop):
             session.stream.redirect()
 
     def _check_sessions(self) -> None:
-        """Disconnects workers whose host is not present in the roster. Reconnecting adds it."""
+        """Disconnects workers whose host the roster lacks or shows as absent.
+
+        Those workers then reconnect, which records their host as present.
+        """
         roster = self._replica.state.roster.hosts
         for key, sessions in list(self._sessions.by_host.items()):
             host = roster.get(key)
@@ -175,7 +185,7 @@ class Hosts(LeaderLoop):
         queued = []  # the scheduled runs that are due and have never started
         for run in lane:
             if holds.is_held(self._replica.state, run):
-                continue  # a pause holds this run; the overlap policy applies after the resume
+                continue  # a pause holds this run back; the overlap policy applies once it resumes
             if hosts.is_on_schedule(run) and run.state is RunState.PENDING and not run.last_token:
                 if run.ready_time_ms <= now_ms:
                     queued.append(run)
@@ -198,9 +208,9 @@ class Hosts(LeaderLoop):
         return any(session.serves(run) for session in sessions)
 
     def _absent_since_ms(self, name: str, run: Run) -> int | None:
-        """Since when a host has been unable to take a run; 0 if it has left the roster.
+        """Returns since when a host has been unable to take a run, or 0 if it has left the roster.
 
-        Returns None if the host can take the run, or may be reconnecting.
+        Returns None if the host can take the run, or if its workers may still be reconnecting.
         """
         key = run.template.queue, name
         host = self._replica.state.roster.hosts.get(key)

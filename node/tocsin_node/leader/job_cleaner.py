@@ -1,8 +1,9 @@
 """The leader loop that cancels the remaining runs of deleted jobs.
 
-The entry that deletes a job cancels a bounded number of runs. The rest can no longer start, and
-this loop cancels them in batches. It then removes a long history in batches too, with commands that
-list no runs. Progress is in the replicated state, so a new leader continues it.
+The log entry that deletes a job cancels only a limited number of its runs. The rest can no longer
+start, and this loop cancels them in batches. It then removes the job's finished runs in batches, by
+proposing `CancelDeleted` with an empty list of runs. Progress is in the replicated state, so a new
+leader continues the work.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The leader loop that sends the events which a pause held back; see core/rules/late_events.py."""
+"""The leader loop that sends subscriptions the events that were held back during a pause.
+
+core/rules/late_events.py decides which of those events can be sent.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,12 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 LOOK_MS = 500
-JOBS_PER_MS = 5  # a long backlog is scanned less often
-EVENTS_MAX = 200  # per log entry, plus those of one job
+JOBS_PER_MS = 5  # the sleep between scans grows by 1 ms per this many jobs with held-back events
+EVENTS_MAX = 200  # a proposal is sent as soon as it covers this many events
 
 
 class LateEvents(LeaderLoop):
-    """Scans `state.withheld` regularly. It does nothing while that is empty."""
+    """Regularly sends the held-back events that may now be sent. It is idle if there are none."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("late events")

@@ -27,7 +27,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import essential
 
 BEGIN_RETRY_S = 0.1
-# How long a new leader without a source of cluster time waits to measure its peers' clocks.
+# How long a new leader that does not know the cluster time waits for measurements of its peers'
+# clocks, before it begins its term anyway.
 BASE_PATIENCE_MS = 3_000
 BASE_LOOK_S = 0.02
 
@@ -35,9 +36,10 @@ log = logging.getLogger(__name__)
 
 
 class Leadership:
-    """Follows elections: one term's loops are stopped before the next one's start.
+    """Starts the leader loops when this node is elected, and stops them when it is deposed.
 
-    Implements `LeaderStatus` of service/routing.py.
+    One term's loops are stopped before the next term's start. Implements `LeaderStatus` of
+    service/routing.py.
 
     Args:
         on_serving: called with whether this node serves as leader, whenever that may have changed.
@@ -80,10 +82,10 @@ class Leadership:
 
     @property
     def leader_id(self) -> str | None:
-        """The id of the leader, if that is this node or a peer that it is connected to.
+        """The id of the leader, if that is this node or a peer that this node is connected to.
 
-        Returns None when the connection to the leader is lost. Callers should not be redirected to
-        a node that may be dead, in which case another leader is elected soon.
+        Returns None when the connection to the leader is lost, so that clients are not redirected
+        to a node that may be dead. If it is dead, another leader is elected soon.
         """
         engine = self._replica.engine
         leader_id = engine.leader_id
@@ -97,7 +99,7 @@ class Leadership:
         return self._replica.engine.term
 
     def add(self, loop: LeaderLoop) -> None:
-        """Adds a loop before `start`."""
+        """Adds another leader loop. Call this before `start`."""
         self._loops += (loop,)
 
     def start(self) -> None:
@@ -113,14 +115,15 @@ class Leadership:
         await self._end_loops()
 
     def look(self) -> None:
-        """Wakes every loop after the clock was set, because their timers do not notice that."""
+        """Wakes every loop after cluster time was set, because their timers do not notice that."""
         for loop in self._loops:
             loop.look()
 
     def _on_event(self, event: LeaderEvent) -> None:
         if event.kind == "elected":
             self._elected_term = event.term
-            # Switch the clock now, because loops of an older term may still be reading it.
+            # Put the cluster clock in leader mode now, rather than when the new term's loops start,
+            # because the loops of an older term may still be reading it.
             self._replica.clock.lead()
         elif event.kind == "deposed":
             self._elected_term = None
@@ -172,10 +175,10 @@ class Leadership:
         log.info("node %s serves as leader of term %d", self.node_id, term)
 
     async def _found_shard(self) -> None:
-        """Records a new shard's id before it serves requests.
+        """Writes a new shard's id to its Raft log, before the shard serves requests.
 
-        The command schema that this needs is enabled without asking the members, because the home
-        shard has already checked that they support it.
+        It first enables the command schema that `FoundShard` needs. The members are not asked
+        whether they support that schema, because shard 0 has already checked.
         """
         config = self._replica.config
         if config.shard_id != self._replica.state.sharding.shard_id:
@@ -184,10 +187,11 @@ class Leadership:
             await self._replica.execute_many([found], reserved=True)
 
     async def _find_time(self, term: int) -> None:
-        """Waits for a source of cluster time. Without one the term begins, but no job fires.
+        """Waits briefly for cluster time to be known. The term begins either way.
 
-        A leader that succeeds another has a source at once. After a restart of the whole cluster,
-        the peers' clocks must be measured first, which takes a few round trips.
+        No job fires while cluster time is unknown. A leader that takes over from another knows it
+        at once. After a restart of the whole cluster, the peers' clocks must be measured first,
+        which takes a few round trips.
         """
         clock = self._replica.clock
         until_ms = clock.elapsed_ms() + BASE_PATIENCE_MS

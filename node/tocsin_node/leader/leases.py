@@ -3,19 +3,19 @@
 Timely renewals stay in memory and are not written to the Raft log. The end of a lease is logged,
 and core/rules/lease.py decides what that means for the run.
 
-- Lease time is the leader's monotonic time, but at most half a second counts between two clock
-  readings. After a longer gap, nothing expires until the sockets have been read. A leader that was
-  frozen therefore does not blame its workers for the silence.
-- A new leader does not know when a lease was last renewed, so it allows a full duration: too long
-  is safe, and too short is not. When a lease misses heartbeats, its elapsed time is logged in
-  steps, and a new leader allows only the remainder. Frequent elections thus cannot keep a dead
-  worker's lease alive. If the worker renews after all, the reset is logged before the reply, or the
-  next leader would expire the lease early.
-- A worker has 2 s to acknowledge an assignment, with a credit or a heartbeat that names it.
+- Deadlines use "lease time": the leader's monotonic time, of which at most half a second counts
+  between two clock readings. After a longer gap, nothing expires until the sockets have been read.
+  A freeze of the leader therefore does not expire the leases of healthy workers.
+- A new leader does not know when a lease was last renewed, so it allows a full duration. Expiring
+  late is safe, and expiring early is not. When a lease misses heartbeats, the time since its last
+  renewal is logged at intervals, and a new leader allows only the remainder. Frequent elections
+  thus cannot keep a dead worker's lease alive. If the worker renews after all, that renewal is
+  logged before the reply, or the next leader would expire the lease early.
+- A worker has 2 s to acknowledge an assignment, in a report of its free slots or in a heartbeat.
   Otherwise the run is released without using an attempt. That is safe because a worker starts no
-  handler until we confirm the lease, and a confirmed or inherited lease can only expire. While the
-  worker's frames keep arriving the acknowledgement may be unread, so the release waits, for at most
-  the lease's duration.
+  handler until the leader confirms the lease, and a lease that is confirmed or from an earlier term
+  is never released this way. While the worker's frames keep arriving, its acknowledgement may be
+  among those not yet read, so the release is put off, for at most the lease's duration.
 - A renewal grants the full duration or is refused, because the worker relies on that duration.
 - Renewals stop a grace period after a cancel request or the attempt timeout, so a worker that
   cannot stop its handler does not block its job forever.
@@ -38,15 +38,22 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 
-UNCONFIRMED_MS = 2_000  # time that a worker has to acknowledge a grant
-UNREAD_MS = 400  # for this long after a worker's last frame, more may be waiting to be read
+UNCONFIRMED_MS = 2_000  # how long a worker may take to acknowledge an assignment
+# For this long after a frame was read from a worker, more of its frames may be waiting unread. Its
+# unacknowledged assignments are not taken back during that time.
+UNREAD_MS = 400
 RENEWAL_GRACE_MS = 30_000  # renewals stop this long after a cancel request or attempt timeout
-STALL_MS = 500  # a longer gap between clock readings is a freeze, and counts as only this long
-PULSE_MS = 250  # longest sleep while leases exist, so that a longer gap means a freeze
-CONFIRM_TIMEOUT_S = 2.0  # for one round of leadership confirmation
+# If more time than this passes between two readings of the clock, this process is assumed to have
+# been frozen. Only this much of the gap counts towards lease deadlines.
+STALL_MS = 500
+# While leases exist, the loop reads the clock at least this often. It must be below `STALL_MS`, or
+# an ordinary sleep would be mistaken for a freeze of this process.
+PULSE_MS = 250
+CONFIRM_TIMEOUT_S = 2.0  # how long to wait for a majority to confirm that this node leads
 CHECKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
-# While a lease is not renewed, the time that it has used up is written to the Raft log in steps. A
-# full lease duration has this many steps.
+# While a worker does not renew a lease, the leader writes the time since the last renewal to the
+# Raft log at intervals ("steps"), so that a new leader can continue the countdown. A step is the
+# lease's duration divided by this number, within the bounds below.
 USED_STEPS = 6
 USED_STEP_MS_MIN = 1_500  # shortest step; longer than the 1 s between a live worker's heartbeats
 USED_STEP_MS_MAX = 5_000  # longest step; a leader change forgets at most this much elapsed time
@@ -56,35 +63,38 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Live:
-    """A lease with its own deadline. Times are on the `LeaseTime` clock."""
+    """A lease whose deadline is tracked individually. Times are on the `LeaseTime` clock."""
 
     token: int
     instance_id: str
     duration_ms: int
-    renewed_ms: int  # last renewal; elapsed time counts from here
+    renewed_ms: int  # when the lease was last renewed
     deadline_ms: int
     renewable_until_ms: int
-    check_ms: int  # time of its next check; `_Agenda` entries for other times are stale
+    check_ms: int  # when the lease is next checked; its other `_Agenda` entries are ignored
     confirmed: bool
-    used_ms: int  # time since the last renewal, as last proposed to the Raft log
+    used_ms: int  # the time since the last renewal that was last proposed to the Raft log
     cancel_seen: bool = False
-    ending: bool = False  # its end may have been proposed, so renewals are refused
+    ending: bool = False  # the lease's end may have been proposed, so renewals are refused
 
 
 @dataclass(slots=True)
 class _Grant:
     """The shared deadline of the leases granted by one log entry, on the `LeaseTime` clock."""
 
-    # When workers must have acknowledged these leases. It must not change, because it is the key
-    # under which `_Agenda` lists those that are not in `Leases._live`.
+    # The time by which workers must acknowledge these leases. It must not change, because `_Agenda`
+    # lists the leases under this time until they are tracked individually.
     confirm_until_ms: int
-    keep_until_ms: int  # the latest deadline of any of its unconfirmed leases
-    received_ms: dict[str, int] = field(default_factory=dict)  # acknowledgements, by instance id
-    watched: set[str] = field(default_factory=set)  # instance ids that have a lease in `_live`
+    # keep this record until then, the latest deadline of its unacknowledged leases
+    keep_until_ms: int
+    # When each worker process acknowledged its leases, by instance id.
+    received_ms: dict[str, int] = field(default_factory=dict)
+    # The instance ids of the workers for which one of these leases is tracked individually.
+    watched: set[str] = field(default_factory=set)
 
 
 class _Agenda:
-    """Run names grouped by when their leases must be checked. Most share a time with others."""
+    """Groups leased runs by the time of their next check. Many runs share the same time."""
 
     def __init__(self) -> None:
         self._runs: dict[int, list[str]] = {}
@@ -108,7 +118,7 @@ class _Agenda:
         return self._instants[0] if self._instants else None
 
     def take(self, now_ms: int, most: int) -> tuple[int, list[str]]:
-        """Removes up to `most` runs of the earliest time that is due, and returns time and runs."""
+        """Removes up to `most` runs of the earliest time, if due. Returns the time and the runs."""
         if not self._instants or self._instants[0] > now_ms:
             return now_ms, []
         at_ms = self._instants[0]
@@ -128,7 +138,7 @@ class LeaseTime:
         self.now_ms = 0
 
     def advance(self) -> bool:
-        """Adds the time since the last reading, up to `STALL_MS`. Returns whether more passed."""
+        """Adds the time since the last reading, up to `STALL_MS`. Returns whether it was capped."""
         elapsed_ms = self._clock.elapsed_ms()
         passed_ms, self._read_ms = elapsed_ms - self._read_ms, elapsed_ms
         self.now_ms += min(passed_ms, STALL_MS)
@@ -146,16 +156,20 @@ class Leases(LeaderLoop):
         super().__init__("leases")
         self._replica = replica
         self._time = LeaseTime(replica.clock)
-        self._no_expiry_until_ms = 0  # nothing expires before this instant of lease time
+        self._no_expiry_until_ms = 0  # no lease expires before this time on the `LeaseTime` clock
         self._live: dict[str, _Live] = {}  # individually tracked leases, by run
-        # By fencing token, the shared deadline of recently granted leases. An entry is removed once
-        # all its leases have ended or are in `_live`.
+        # The leases that one log entry grants share a deadline, which is stored here by their
+        # fencing token. An item is removed once each of its leases has ended or has its own record
+        # in `_live`.
         self._granted: dict[int, _Grant] = {}
-        # By instance id, when a frame was last read. Updated only while `_granted` has entries.
+        # When a frame was last read from each worker process, by instance id. This matters only for
+        # new grants, so it is updated only while `_granted` is not empty.
         self._heard_ms: dict[str, int] = {}
-        self._inherited: dict[str, int] = {}  # token by run, for leases of earlier terms
+        # Leases from earlier terms that are not tracked yet, as fencing tokens by run name.
+        self._inherited: dict[str, int] = {}
         self._agenda = _Agenda()
-        # Tokens, by run, of renewals that must be in the Raft log before the worker gets its reply.
+        # Leases that were renewed after the Raft log had recorded them as partly elapsed, as
+        # fencing tokens by run name. Each renewal must be logged before the worker gets its reply.
         self._renewed: dict[str, int] = {}
         self._renewals: asyncio.Future[None] | None = None  # the proposal of renewals in flight
         self._round: asyncio.Future[None] | None = None  # the leadership check in flight
@@ -163,7 +177,7 @@ class Leases(LeaderLoop):
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
-        """Gives each existing lease its duration, minus the elapsed time in the Raft log."""
+        """Starts a term. Each existing lease gets its duration, less the logged elapsed time."""
         self._live.clear()
         self._granted.clear()
         self._heard_ms.clear()
@@ -171,7 +185,8 @@ class Leases(LeaderLoop):
         self._renewed.clear()
         self._time.skip()
         self._no_expiry_until_ms = self._time.now_ms
-        # `_pass` adopts these in time slices, and `_find` adopts one earlier on demand.
+        # `_pass` starts to track these leases a few at a time. If one is needed sooner, `_find`
+        # starts to track it then.
         self._inherited = dict(self._replica.state.leases)
 
     async def _clean_up(self) -> None:
@@ -186,7 +201,8 @@ class Leases(LeaderLoop):
     def _find(self, name: str) -> _Live | None:
         """Returns a run's lease, and starts to track it individually if necessary.
 
-        Most leases end before they are looked up. Until then they share their `_Grant`'s deadline.
+        Most leases end before they are ever looked up. To save work, a new lease therefore only
+        shares the deadline of all leases that its log entry granted (a `_Grant`) until this call.
         """
         token = self._replica.state.leases.get(name)
         if token is None:
@@ -211,7 +227,7 @@ class Leases(LeaderLoop):
     def _adopt(self, name: str) -> _Live:
         """Starts to track a lease whose grant this leader did not see.
 
-        Its attempt may have begun, so the lease counts as acknowledged by its worker.
+        The worker may already have started the attempt, so the lease is treated as acknowledged.
         """
         self._advance()
         run = self._replica.state.runs[name]
@@ -226,11 +242,12 @@ class Leases(LeaderLoop):
             self._heard_ms[instance_id] = self._time.now_ms
 
     def received(self, token: int, instance_id: str) -> bool:
-        """Records that a worker process has received all its assignments with this token.
+        """Records that a worker process has received all its assignments with this fencing token.
 
         Returns:
-            Whether all these leases are now confirmed, with their full duration. A lease that is
-            tracked individually may be ending, so then a heartbeat must check each one.
+            Whether the worker may be told that all those leases are confirmed for their full
+                duration. This is False if any of them is tracked individually, because that one may
+                be ending. The worker must then confirm each lease with a heartbeat.
         """
         grant = self._granted.get(token)
         if grant is None:
@@ -250,16 +267,18 @@ class Leases(LeaderLoop):
         return grant is None or self._time.now_ms > grant.confirm_until_ms
 
     def renew(self, named: Iterable[tuple[str, int]], instance_id: str) -> list[bool]:
-        """Renews the leases that a worker process reported, and confirms their assignment.
+        """Renews the leases that a worker process reported, which also acknowledges them.
 
-        Before replying, the caller must await `confirm`, starting after the report arrived, and
-        check that each lease still `holds`.
+        Before replying to the worker, the caller must call and await `confirm`, and then check each
+        lease again with `holds`. The call of `confirm` must begin after the worker's report
+        arrived.
 
         Args:
             named: pairs of run name and fencing token.
 
         Returns:
-            For each lease, whether it has its full duration from now. If not, the worker must stop.
+            For each lease, whether it was renewed for its full duration. If not, the worker must
+                stop that attempt.
         """
         self._advance()
         now_ms = self._time.now_ms
@@ -296,10 +315,10 @@ class Leases(LeaderLoop):
         )
 
     async def confirm(self) -> None:
-        """Waits until a majority confirms this node's leadership, in a round begun after the call.
+        """Waits until a majority confirms, in a round begun after this call, that this node leads.
 
-        It first logs any earlier renewals that reset a lease's elapsed time. Callers that arrive
-        during a round share the next one.
+        It first writes to the Raft log any renewals of leases that the log shows as partly elapsed.
+        Callers that arrive during a round share the next one.
 
         Raises:
             RaftError: this node does not lead, or no majority answered in time.
@@ -335,7 +354,10 @@ class Leases(LeaderLoop):
     # -- logging elapsed time ----------------------------------------------------------------------
 
     async def _log_renewals(self) -> None:
-        """Waits until all pending renewals are logged: those in flight, and then the rest."""
+        """Waits until all earlier renewals that belong in the Raft log have been written to it.
+
+        That takes at most two proposals: the one already in flight, and one for the rest.
+        """
         for _ in range(2):
             if self._renewals is None:
                 if not self._renewed:
@@ -352,7 +374,8 @@ class Leases(LeaderLoop):
     async def _propose_renewals(self) -> None:
         batch, self._renewed = self._renewed, {}
         try:
-            # Rejections are ignored: they mean that the lease has ended, which `holds` reports.
+            # Ignore rejections. A rejected renewal means that the lease has ended, which the caller
+            # of `confirm` finds out when it calls `holds`.
             await self._replica.execute_many(
                 [LeaseUsed(run, token, 0) for run, token in batch.items()], reserved=True
             )
@@ -382,8 +405,8 @@ class Leases(LeaderLoop):
     async def end(self, ends: Sequence[Complete | Expire | Release]) -> list[Result]:
         """Proposes the end of leases, and refuses further renewals of them.
 
-        Retries while the outcome is unknown. The token makes that safe: if the first try was
-        applied, the retry returns FENCED.
+        It retries while the outcome is unknown. That is safe because each command carries its
+        lease's fencing token: if the first try was applied, the retry is rejected as FENCED.
 
         Raises:
             RaftError: this node no longer leads.
@@ -411,7 +434,8 @@ class Leases(LeaderLoop):
         for command, result in zip(ends, results, strict=True):
             live = self._live.get(command.run)
             if isinstance(result, Rejected) and live is not None and live.token == command.token:
-                # The lease is still in the state, and nothing else will remove it.
+                # The command was rejected although the lease still exists. The lease is marked as
+                # ending, so nothing will try to end it again.
                 log.error("the lease of %s cannot be ended: %s", command.run, result.message)
 
     async def _pass(self) -> None:
@@ -420,7 +444,7 @@ class Leases(LeaderLoop):
         time_slice = TimeSlice(self._replica.clock)
         if self._inherited:
             await time_slice.run(map(self._find, list(self._inherited)))
-            self._inherited.clear()  # any that remain have already ended
+            self._inherited.clear()  # any leases that `_find` left here have already ended
             return
         if self._time.now_ms >= self._no_expiry_until_ms:
             at_ms, names = self._agenda.take(self._time.now_ms, CHECKS_MAX)
@@ -450,7 +474,7 @@ class Leases(LeaderLoop):
             token, grant = next(iter(self._granted.items()))
             if next_ms is not None and next_ms <= grant.keep_until_ms:
                 break
-            del self._granted[token]  # all its leases have ended or are in `_live`
+            del self._granted[token]  # each of its leases has ended or is tracked in `_live`
         if not self._granted:
             self._heard_ms.clear()
         if ends:
@@ -471,7 +495,10 @@ class Leases(LeaderLoop):
         return Release(name, live.token, why)
 
     def _is_unread(self, live: _Live) -> bool:
-        """Extends the deadline if the worker's acknowledgement may be unread; returns if it did."""
+        """Extends an unacknowledged lease if the acknowledgement may be waiting to be read.
+
+        Returns whether the deadline was extended.
+        """
         now_ms, grant = self._time.now_ms, self._granted.get(live.token)
         until_ms = self._heard_ms.get(live.instance_id, 0) + UNREAD_MS
         if live.confirmed or grant is None or until_ms <= now_ms:
@@ -483,7 +510,7 @@ class Leases(LeaderLoop):
         return True
 
     def _elapsed_to_log(self, name: str, live: _Live) -> LeaseUsed | None:
-        """The command that records how long a lease has not been renewed; None if too soon."""
+        """Returns the command that logs a lease's time since renewal, or None if none is due."""
         step_ms = _used_step_ms(live.duration_ms)
         used_ms = (self._time.now_ms - live.renewed_ms) // step_ms * step_ms
         if not live.confirmed or not live.used_ms < used_ms < live.duration_ms:
@@ -525,7 +552,7 @@ class Leases(LeaderLoop):
                 self._live.pop(run.name, None)
 
     def _follow(self, names: Sequence[str], *, cancelled: bool) -> None:
-        """Tracks leases that an earlier entry granted, and notes any cancel request for them."""
+        """Handles a change to runs that were already leased, such as a cancel request."""
         for name in names:
             live = self._find(name)
             if live is None:
@@ -539,8 +566,9 @@ class Leases(LeaderLoop):
         """Starts to track a lease individually.
 
         Args:
-            granted_ms: when it was granted, in lease time.
-            confirm_until_ms: the acknowledgement deadline; None if it may be confirmed already.
+            granted_ms: when the lease was granted, on the `LeaseTime` clock.
+            confirm_until_ms: when the worker must have acknowledged the lease. None treats the
+                lease as acknowledged already.
         """
         run = self._replica.state.runs[name]
         lease = run.lease
@@ -572,7 +600,7 @@ class Leases(LeaderLoop):
             live.renewable_until_ms = min(live.renewable_until_ms, until_ms)
 
     def _schedule_check(self, run: str, live: _Live) -> None:
-        """Schedules a lease's next check: at its deadline, or when elapsed time is next logged.
+        """Schedules a lease's next check: at its deadline, or when its elapsed time must be logged.
 
         A renewal does not move a scheduled check. Each check schedules the next one.
         """

@@ -22,13 +22,14 @@ log = logging.getLogger(__name__)
 
 
 class LeaderLoop(ABC):
-    """Repeats `_pass` from `start` until `stop`, once for each term in which the node leads.
+    """A loop that calls `_pass` repeatedly, during each term in which this node leads.
 
     A failed pass is logged and retried, so each pass must begin from the replicated state.
 
     Args:
         name: identifies the loop in log messages.
-        wake_after_task: wake the loop when one of its tasks ends, for loops that limit their tasks.
+        wake_after_task: wake the loop whenever one of its background tasks ends. A loop that limits
+            its number of tasks needs this.
     """
 
     def __init__(self, name: str, *, wake_after_task: bool = False) -> None:
@@ -70,10 +71,10 @@ class LeaderLoop(ABC):
         """Does a bounded amount of work, or waits until there may be some."""
 
     def _on_start(self) -> None:  # noqa: B027 -- optional hook
-        """Prepares a term, before its first pass."""
+        """Runs when a term starts, before the loop's first pass."""
 
     def _on_stop(self) -> None:  # noqa: B027 -- optional hook
-        """Runs as soon as the term ends, before anything is cancelled."""
+        """Runs as soon as the term ends, before the loop and its tasks are cancelled."""
 
     async def _clean_up(self) -> None:  # noqa: B027 -- optional hook
         """Releases what the term used, after the loop and its tasks have ended."""
@@ -91,7 +92,7 @@ class LeaderLoop(ABC):
 
 
 class Wake:
-    """An event with a timer, for one waiting task."""
+    """An event on which one task sleeps until it is woken or a timeout passes."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -114,10 +115,10 @@ class Wake:
 
 
 class Tasks:
-    """The tasks of one loop: kept alive while they run, cancelled together.
+    """Holds references to a loop's background tasks while they run, and can cancel them all.
 
     Args:
-        wake: set when a task has ended and no longer counts, for a loop that waits for room.
+        wake: set after a task has ended and been removed, so that the loop can start another.
     """
 
     def __init__(self, wake: Wake | None = None) -> None:

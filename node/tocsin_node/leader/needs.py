@@ -1,7 +1,8 @@
-"""Releases runs whose needs are met, and fails those that have waited too long.
+"""Lets runs start once their needs are met, and fails those that have waited too long.
 
-Waiting runs are grouped by what they wait for, so a change of an upstream job is evaluated once for
-all runs with the same window. The next leader rebuilds the groups from the state.
+Waiting runs are grouped by what they wait for. When an upstream job changes, it is therefore
+checked only once for all runs that need the same period from it. A new leader rebuilds the groups
+from the state.
 """
 
 from __future__ import annotations
@@ -24,11 +25,12 @@ from tocsin_node.planning.needs import Gap, Judge, Question
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-STEP_RUNS = 250  # runs released or failed by one log entry
-# Most groups of runs, each with the same needed times, that one entry releases. Each group is
-# checked against the runs of its upstream jobs.
+STEP_RUNS = 250  # most runs that one log entry releases (allows to start) or fails
+# Most groups of runs that one log entry releases, where a group is the runs that need the same
+# upstream times. It is limited because each group is checked against its upstream jobs' runs.
 STEP_GROUPS = 50
-# After a check that released or failed no run, sleep this many times as long as the check took.
+# If a check of upstream jobs lets no run start or fail, the loop sleeps this many times as long as
+# the check took. That limits the share of the CPU that such checks use.
 REST_FACTOR = 4
 
 
@@ -47,10 +49,11 @@ class Needs(LeaderLoop):
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
         # Names of waiting runs, by upstream job and then by what they need from it.
         self._groups: dict[str, dict[Question, set[str]]] = {}
-        # For each run with unmet needs: when it times out, and what it still waits for.
+        # For each run whose needs are not met: when its wait times out, and which needs are unmet.
         self._parked: dict[str, tuple[int, list[Question]]] = {}
         self._timeouts: list[tuple[int, str]] = []  # heap of (time, run); some may be outdated
-        self._repairs: list[Rerun] = []  # those that were active at the last change
+        # the `job repair` operations in progress at the last change
+        self._repairs: list[Rerun] = []
 
     def _on_start(self) -> None:
         self._inherited = iter(list(self._replica.state.waiting))
@@ -81,7 +84,10 @@ class Needs(LeaderLoop):
             self._wake.set()
 
     def _follow_repairs(self, state: State) -> None:
-        """A repair that is cancelled stops holding up the runs that need its remaining times."""
+        """Rechecks the runs that need a job whose repair has just ended.
+
+        Such runs wait for the times that a repair has yet to rerun, but not once it is cancelled.
+        """
         for repair in self._repairs:
             if repair.id not in state.wide_active:
                 self._changed.update((part.job, None) for part in repair.jobs)
@@ -196,7 +202,7 @@ def _cause(causes: Causes, run: Run, gap: Gap, *, is_timeout: bool) -> str:
 
 
 class _Step:
-    """The decisions for one log entry."""
+    """Collects the runs to release or fail in one log entry."""
 
     def __init__(self) -> None:
         self.runs: list[str] = []

@@ -20,23 +20,24 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-# A batch is limited by the number of child runs that it affects. Each command adds this much more.
+# One proposal may have a limited cost, measured in child runs that it creates or cancels. Each
+# command in it also counts as this many child runs.
 COMMAND_COST = 5
 
 STARTS_MAX = parents.STEP // COMMAND_COST  # most parents that one batch can start
 
-# Waiting parent runs are grouped by what can keep them from starting: (job version, pause). The
-# second value is 0, unless the job's pause holds back other runs but not these. It is then the log
-# index of that pause.
+# The key of a group of waiting parent runs that the same conditions keep from starting: (job
+# version, pause). `pause` is normally 0. For runs that were triggered during a `job pause --hold`,
+# and so may start despite it, `pause` is the log index of that pause.
 _Group = tuple[int, int]
-_Item = tuple[int, int, str]  # a time, a sequence number and a run
+_Item = tuple[int, int, str]  # a waiting parent run: its start time, a tie-breaker and its name
 
 
 class _Waiting:
-    """The waiting parents of each job, in groups that the same conditions keep from starting.
+    """Each job's waiting parent runs, in groups that the same conditions keep from starting.
 
-    A group is sorted by time. If its first parent cannot start, none can, so the number of waiting
-    parents does not affect the cost of a check.
+    A group is sorted by time. If its first run cannot start, none of its runs can, so the cost of a
+    check does not depend on how many runs wait.
     """
 
     def __init__(self) -> None:
@@ -67,18 +68,19 @@ class _Waiting:
 
 
 class Parents(LeaderLoop):
-    """Advances parent runs while this node leads."""
+    """Starts parent runs, and creates or cancels their children, while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("parents")
         self._replica = replica
         self._inherited: Iterator[str] | None = None
-        # started parents that may have children to create or cancel
+        # Parent runs that have started, and may still have children to create or cancel.
         self._stepping: dict[str, None] = {}
         self._waiting = _Waiting()
-        self._due: dict[str, int] = {}  # by job, when its next waiting parent is due
+        self._due: dict[str, int] = {}  # for each job, when its next waiting parent run is due
         self._changed: dict[str, None] = {}  # jobs whose waiting parents must be checked
-        self._crowded: dict[str, None] = {}  # jobs that wait for room for pending runs
+        # Jobs whose parent runs cannot start because too many runs are pending.
+        self._crowded: dict[str, None] = {}
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
@@ -97,7 +99,8 @@ class Parents(LeaderLoop):
         if waiting := self._waiting.by_job:
             for name in (*changes.started, *changes.over):
                 self._waiting.remove(name)
-            # An ended run, a resume or a queue grant may let a parent start.
+            # A waiting parent may be able to start once a run of its job ends, its job is resumed,
+            # or its namespace is allowed to use the queue.
             jobs = [*changes.jobs, *(name.rpartition("/")[0] for name in changes.over)]
             affected = waiting if changes.gates else filter(waiting.__contains__, jobs)
             self._changed.update(dict.fromkeys(affected))
@@ -111,8 +114,9 @@ class Parents(LeaderLoop):
             self._waiting.add(self._replica.state, run, self._replica.clock.now_ms())
         else:
             self._waiting.remove(run.name)
-        # Recheck the job's waiting parents. While a child waits for a retry it is not running, so a
-        # triggered run may start ahead of that child's parent.
+        # Recheck the job's waiting parent runs, even if `run` is a child. A child that starts to
+        # wait for a retry is no longer running, which may let a triggered run start ahead of that
+        # child's parent.
         if run.job in self._waiting.by_job:
             self._changed[run.job] = None
 
@@ -148,10 +152,11 @@ class Parents(LeaderLoop):
             self._changed.update(dict.fromkeys(due))
 
     def _candidates(self) -> Iterator[tuple[str, int] | None]:
-        """Yields each parent to advance, with the number of children that its step affects.
+        """Yields each parent run to advance, with the number of children that its step affects.
 
-        Parents that can start come first. None is yielded in between, so that the caller can pause.
-        A yielded parent (or its job) moves to the end of `_stepping` (or `_changed`), and stays
+        Parents that can start come before those that have started. None is yielded in between, so
+        that the caller can let the event loop run. A yielded parent moves to the end of
+        `_stepping`, or its job to the end of `_changed`, so that the others get a turn. It stays
         there until a later pass finds nothing to do for it.
         """
         state = self._replica.state

@@ -11,7 +11,8 @@ from tocsin_node.core.model import ScopeKind, ScopeLimits, utc_text
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 
-# `tocsin cluster resume` recognizes these queues by how their note begins, and leaves others alone.
+# The note on each queue that is paused after a restore. `tocsin cluster resume` resumes only the
+# queues whose note begins with this text.
 PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 SCANNED_AT_ONCE = 2_000
 PAUSED_AT_ONCE = 200
@@ -20,7 +21,8 @@ PAUSED_AT_ONCE = 200
 async def pause_queues(replica: Replica) -> None:
     """Pauses every queue that a job or an unfinished run uses.
 
-    Call it before the new incarnation begins, so that the next leader finishes it if interrupted.
+    Call this before the restored cluster's new incarnation is logged. If this leader fails partway,
+    the next one then sees that the restore is unfinished, and pauses the remaining queues.
 
     The commands are ordinary pauses, which also work on a backup from an older release.
     """
@@ -41,10 +43,11 @@ def pause_commands(state: State, queues: Iterable[str]) -> Iterator[PauseGate]:
 
 
 def _note(gate: ScopeLimits | None) -> str:
-    """The note with which to pause a queue; "" if it is already paused with no end time.
+    """Returns the note with which to pause a queue, or "" if it is already paused indefinitely.
 
-    A pause with an end time is replaced, or its runs would start without a review. The new note
-    then contains the old end time and note, from which `tocsin cluster resume` restores that pause.
+    An existing pause with an end time is replaced, because otherwise the queue would resume before
+    an operator has reviewed the restore. The new note then contains the old end time and note, from
+    which `tocsin cluster resume` restores the old pause.
     """
     if gate is None or not gate.paused:
         return PAUSE_NOTE

@@ -1,7 +1,7 @@
-"""Makes the other leader loops reload a namespace after a move between shards has halted it.
+"""Makes the other leader loops reload a namespace that was stopped for a move between shards.
 
-While a move stops ("halts") a namespace, those loops drop its jobs and runs from their own indexes.
-They need them again once the halt ends.
+While a move stops ("halts") a namespace, the leader loops drop its jobs and runs from their own
+indexes. The loops need those jobs and runs again once the namespace may continue.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ SCAN_STEP = 500  # job or run names scanned at a time
 
 
 class Resumer(LeaderLoop):
-    """Passes `loops` the jobs and unfinished runs of a namespace once a move stops halting it."""
+    """Passes a namespace's jobs and unfinished runs to `loops` once a move no longer stops it."""
 
     def __init__(self, replica: Replica, loops: Sequence[LeaderLoop]) -> None:
         super().__init__("resumer")

@@ -1,8 +1,9 @@
 """Raises an alarm when the leader's loops overlook a lease, a waiting run or a due job.
 
-The loops work from indexes and timers, so a bug in one of them fails silently. This check uses none
-of those: it walks the replicated state. A record is reported once it has looked overlooked, and has
-not changed, in several passes in a row. A new leader rebuilds every index, which is the remedy.
+The loops work from in-memory indexes and timers, so a bug in those would leave work undone without
+any error. This check finds the work by walking the replicated state instead. It reports a lease,
+run or job that has looked overlooked, and has not changed, in several passes in a row. The remedy
+is to change the leader, because a new leader rebuilds every index.
 """
 
 from __future__ import annotations
@@ -19,14 +20,15 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.replica import Replica
 
-PAUSE_S = 10.0  # between passes
-PASSES = 3  # consecutive passes in which a record is suspect before it is reported
-STEP = 2_000  # records between two pauses
-STEP_PAUSE_S = 0.05  # keeps the check near 1 % of a core, however large the state is
-SUSPECTS_MAX = 1_000  # most records tracked for each kind of problem
+PAUSE_S = 10.0  # sleep between two checks of the whole state
+PASSES = 3  # a lease, run or job is reported once it looks overlooked in this many passes in a row
+STEP = 2_000  # number of leases, runs or jobs that are checked between two sleeps
+STEP_PAUSE_S = 0.05  # sleep after every `STEP` records, to keep the check near 1 % of a core
+SUSPECTS_MAX = 1_000  # most overlooked runs or jobs that are tracked per kind of problem
 
 _T = TypeVar("_T")
-_Suspect = tuple[str, Hashable]  # a name, and a value that changes when the record makes progress
+# A run or job that looks overlooked: its name, and a value that changes when it makes progress.
+_Suspect = tuple[str, Hashable]
 
 
 class SelfCheck(LeaderLoop):
@@ -40,8 +42,8 @@ class SelfCheck(LeaderLoop):
         self._leases = leases
         self._dispatcher = dispatcher
         self._ticker = ticker
-        # For each problem, how many passes in a row have suspected each record, highest count
-        # first.
+        # For each kind of problem, the runs or jobs that seem to have it, with the number of passes
+        # in a row that found each. The highest count comes first.
         self._passes: dict[str, dict[_Suspect, int]] = {}
         replica.alarms.add("overlooked", self._alarms, leader_only=True)
 
@@ -62,7 +64,10 @@ class SelfCheck(LeaderLoop):
     async def _check(
         self, problem: str, records: Iterable[_T], find: Callable[[list[_T]], list[_Suspect]]
     ) -> None:
-        """Counts another pass for the records that `find` still suspects, and forgets the rest."""
+        """Updates the count of consecutive passes for the records that `find` says are overlooked.
+
+        A record that `find` no longer returns is forgotten.
+        """
         before, remaining = self._passes.get(problem, {}), list(records)
         passes: dict[_Suspect, int] = {}
         for start in range(0, len(remaining), STEP):

@@ -33,9 +33,12 @@ class Deadlines(LeaderLoop):
     def __init__(self, replica: Replica) -> None:
         super().__init__("deadlines")
         self._replica = replica
-        self._due: list[tuple[int, str]] = []  # heap of (deadline, run); some may have started
+        # heap of (deadline, run); some runs may have started since
+        self._due: list[tuple[int, str]] = []
         self._inherited: Iterator[str] | None = None  # waiting runs from earlier terms
-        self._ending: set[str] = set()  # runs with a `Lapse` in flight; never iterated
+        # Runs for which the `Lapse` command that ends them has been proposed. Do not iterate over
+        # this set: its order is not deterministic.
+        self._ending: set[str] = set()
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
@@ -61,7 +64,8 @@ class Deadlines(LeaderLoop):
             heapq.heappush(self._due, (deadline_ms, name))
             if self._due[0] == (deadline_ms, name):
                 self._wake.set()
-            # Entries of cancelled runs would otherwise stay until their time, up to a year ahead.
+            # Rebuild the heap when it is mostly outdated. The item of a cancelled run would
+            # otherwise stay until its deadline, which can be a year ahead.
             if len(self._due) > 2 * len(state.waiting) + BATCH_MAX:
                 live = {each for _, each in self._due if each in state.waiting}
                 current = ((rules.deadline_ms(state, state.runs[each]), each) for each in live)

@@ -4,9 +4,10 @@ planning/planner.py makes the decisions. This loop chooses when, and keeps at mo
 job in flight. A decision names the mark that it was based on, so a duplicate, even from another
 leader, has no effect.
 
-It reads the jobs of the next few seconds into a `FiringOrder`, and adds those that change. It
-sleeps until the next due time; there is no tick. One sleep lasts at most two seconds, because
-cluster time can be set forward or run faster for a while, which timers do not notice.
+The loop reads the jobs that are due in the next few seconds into a `FiringOrder`, and adds jobs as
+they change. It sleeps until the next due time, rather than polling. One sleep lasts at most two
+seconds, because cluster time can be set forward or run faster for a while, which timers do not
+notice.
 
 A job that cannot be planned gets an alert and is skipped until it changes or its retry is due. Its
 mark does not move, so no occurrence is lost.
@@ -38,14 +39,17 @@ BATCH_MAX = 250  # most decisions per batch; applying one blocks every node's ev
 # Most batches that are proposed but not yet applied. Several may end up in one log entry, and
 # applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
-# How far ahead jobs are read. It leaves time to sort a million jobs that are due at once.
+# Jobs are read into the firing order this long before they are due. That leaves enough time to sort
+# a million jobs that are due at once.
 READ_AHEAD_MS = 10_000
-READ_STEP = 500  # jobs read between two checks of the time slice
+READ_STEP = 500  # number of jobs read between checks for whether to yield to the event loop
 SKIPS_MAX = 500  # a pass ends after skipping this many jobs that are not due or cannot be planned
-NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
-REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
-ROOM_CHECK_MS = 1_000  # between checks whether a job that was refused for a limit has room
-REPLANS_MAX = 500  # planning retries per pass, so that they do not delay other jobs
+# Retry delay for a job whose `Fire` was rejected because the log entry's timestamp was still before
+# the job's due time, which is rare.
+NOT_DUE_MS = 50
+REPLAN_MS = 30_000  # delay before planning a job again after planning it failed
+ROOM_CHECK_MS = 1_000  # how often to recheck a job that could not fire because of a limit
+REPLANS_MAX = 500  # most skipped jobs retried per pass, so that they do not delay other jobs
 
 Step = Fires | ReplanJob | ReplanZones
 
@@ -79,16 +83,20 @@ class Ticker(LeaderLoop):
         self._reading: Iterator[list[Job]] | None = None
         self._read_ms = 0  # the jobs due before this instant have all been read into `_order`
         self._read_began_ms = 0
-        self._in_flight: set[str] = set()  # jobs with a proposal in flight; never iterated
+        # Jobs with a proposal in flight. Do not iterate over this set: its order is not
+        # deterministic.
+        self._in_flight: set[str] = set()
         # Jobs whose planning failed. They are skipped until they change or are retried.
         self._unplannable: dict[str, Job] = {}
         # When to retry each unplannable job, on the monotonic clock, earliest first.
         self._replan_ms: dict[str, int] = {}
-        # When to check for room again, for each job that was refused for a limit; earliest first.
+        # For each job that could not fire because of a limit, when to check that limit again. The
+        # earliest time comes first.
         self._room_check_ms: dict[str, int] = {}
-        self._tzdata_warned = False  # the warning about old tzdata was logged in this term
-        self._full = False  # the cluster's limit of pending runs is reached
-        # counts fired or replanned jobs, to tell a busy ticker from a stuck one
+        self._tzdata_warned = False  # whether the warning about old tzdata was logged in this term
+        self._full = False  # whether the cluster has reached its limit of pending runs
+        # The number of jobs fired or replanned so far. `SelfCheck` uses it to tell a busy ticker
+        # from a stuck one.
         self.fired_count = 0
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
@@ -99,7 +107,7 @@ class Ticker(LeaderLoop):
 
     @property
     def suspended(self) -> bool:
-        """Whether firing is suspended, because pending runs are full or time is unknown."""
+        """Whether firing has stopped, as too many runs are pending or cluster time is unknown."""
         return self._full or not self._replica.clock.is_known
 
     def _on_start(self) -> None:
@@ -159,7 +167,8 @@ class Ticker(LeaderLoop):
         try:
             steps = await self._next_steps(min(room, free * BATCH_MAX))
         except Exception:
-            # the failed pass may have taken jobs from the order without planning them
+            # The failed pass may have taken jobs out of the firing order without planning them, so
+            # rebuild the order from the state.
             self._forget_order()
             raise
         for batch in _batches(steps):
@@ -170,7 +179,10 @@ class Ticker(LeaderLoop):
             await asyncio.sleep(0)
 
     async def _next_steps(self, most: int) -> list[Step]:
-        """Plans up to `most` decisions together, so that more jobs can share a `Fires` command."""
+        """Plans up to `most` decisions for due jobs, and returns the commands to propose.
+
+        Planning many jobs at once lets more of them share one `Fires` command.
+        """
         now_ms = self._replica.clock.now_ms()
         self._release_retries()
         self._release_jobs_with_room()
@@ -182,7 +194,7 @@ class Ticker(LeaderLoop):
         return await self._plan(most)
 
     def _room(self) -> int:
-        """How many more pending runs the cluster allows. Without room, no job's mark advances.
+        """Returns how many more pending runs the cluster allows. At zero or less, no job fires.
 
         Occurrences that come due meanwhile are decided late, by the misfire and overlap policies.
         """
@@ -195,7 +207,7 @@ class Ticker(LeaderLoop):
         return room
 
     def _read(self, now_ms: int) -> None:
-        """Reads the jobs of the next seconds from the state, for one time slice."""
+        """Reads jobs that are due soon into `_order`, and stops when its time slice is used up."""
         if self._reading is None:
             horizon_ms = now_ms - now_ms % SECOND_MS + READ_AHEAD_MS
             if horizon_ms <= self._horizon_ms:
@@ -205,15 +217,15 @@ class Ticker(LeaderLoop):
             self._horizon_ms, self._read_began_ms = horizon_ms, now_ms
         time_slice = TimeSlice(self._replica.clock)
         for jobs in self._reading:
-            # Pass the same time for the whole read, so that all overdue jobs are ordered as one
-            # group.
+            # `add` treats an overdue job as due at the time passed here. Use the same time for the
+            # whole read, so that all overdue jobs are ordered together.
             self._order.add(jobs, self._read_began_ms)
             if time_slice.expired():
                 return
         self._reading, self._read_ms = None, self._horizon_ms
 
     async def _plan(self, most: int) -> list[Step]:
-        """Decides the next jobs of the order, yielding to the rest of the node between slices."""
+        """Plans the next due jobs in the firing order, and yields to the event loop regularly."""
         jobs, clock, pop = self._replica.state.jobs, self._replica.clock, self._order.pop
         in_flight, left_alone, moves = self._in_flight, self._unplannable, self._replica.state.moves
         # Jobs that got the same answer from the planner, by the `id()` of that answer.
@@ -235,8 +247,9 @@ class Ticker(LeaderLoop):
                 or (left_alone and left_alone.get(name) is job)
                 or (moves.halted and moves.halts(name))
             ):
-                # The job is queued again when it changes, is resumed, is due for a planning retry,
-                # or when its proposal ends.
+                # It is safe to drop the job from the firing order. It is added again when it
+                # changes, when its namespace resumes, when planning it is retried, or when its
+                # proposal ends.
                 skipped += 1
                 continue
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
@@ -268,7 +281,8 @@ class Ticker(LeaderLoop):
     def _decide(self, job: Job, now_ms: int) -> planner.Answer | ReplanJob | ReplanZones | None:
         """Plans one job. If that fails, skips it and returns None, so that other jobs still fire.
 
-        A job that a bulk operation has yet to reach is replanned first, and fires by its new plan.
+        If a bulk operation, such as a calendar edit, has yet to update the job's plan, this returns
+        the command for that update instead. The job then fires by its new plan.
         """
         state = self._replica.state
         if not self._may_plan_zones() and planner.needs_zones(job.template):
@@ -333,7 +347,7 @@ class Ticker(LeaderLoop):
             log.error("alert: cannot plan job %s: %s", job.name, cause, exc_info=error)
 
     def _release_retries(self) -> None:
-        """Stops skipping the jobs whose retry is due. Their alerts stay until they fire."""
+        """Requeues jobs that could not be planned once their retry is due. Their alerts stay."""
         elapsed_ms = self._replica.clock.elapsed_ms()
         for name, retry_ms in list(islice(self._replan_ms.items(), REPLANS_MAX)):
             if retry_ms > elapsed_ms:
@@ -350,7 +364,7 @@ class Ticker(LeaderLoop):
         self._room_check_ms.setdefault(name, self._replica.clock.elapsed_ms() + ROOM_CHECK_MS)
 
     def _release_jobs_with_room(self) -> None:
-        """Stops skipping the jobs that were refused for a backlog which has since shrunk."""
+        """Requeues jobs that could not fire because too many runs were pending, once they may."""
         state, elapsed_ms = self._replica.state, self._replica.clock.elapsed_ms()
         for name, check_ms in list(islice(self._room_check_ms.items(), REPLANS_MAX)):
             if check_ms > elapsed_ms:
@@ -376,7 +390,7 @@ class Ticker(LeaderLoop):
                 log.info("alert over: job %s was planned, changed or deleted", name)
 
     def _alarms(self) -> list[str]:
-        """One alarm for all jobs that cannot be planned, naming the oldest failure."""
+        """Returns one alarm if any job cannot be planned. It names the job that failed first."""
         failures = self._replica.state.alerts.unplannable
         return [
             f"the leader cannot plan job {name}{' and others' if len(failures) > 1 else ''}: "
@@ -404,7 +418,7 @@ def _names(step: Step) -> Sequence[str]:
 
 
 def fire_groups(answer: planner.Answer, jobs: list[Job], schema: int) -> Iterator[Fires]:
-    """Builds the `Fires` groups for jobs that got the same answer from the planner."""
+    """Builds the `Fires` commands for jobs that got the same answer from the planner."""
     by_mark = {0: jobs}
     if schema < MixedFires.schema:
         by_mark = {}
@@ -418,12 +432,12 @@ def fire_groups(answer: planner.Answer, jobs: list[Job], schema: int) -> Iterato
 
 
 def _weight(step: Step) -> int:
-    """The work of applying a step to one job. A job that catches up has many decisions."""
+    """Estimates the cost of applying a step to one job, as its number of decisions."""
     return 1 if isinstance(step, ReplanZones) else len(step.decisions) or 1
 
 
 def _batches(steps: Sequence[Step]) -> Iterator[list[Step]]:
-    """The steps in order, about `BATCH_MAX` decisions at a time; groups are split to fit."""
+    """Splits steps into batches of about `BATCH_MAX` decisions, dividing a `Fires` if needed."""
     batch: list[Step] = []
     room = BATCH_MAX
     for step in steps:

@@ -1,6 +1,6 @@
-"""Ends the pauses whose time is up, and raises the events of `finish_within`.
+"""Ends pauses that have reached their end time, and reports runs that miss `finish_within`.
 
-Everything follows from the replicated state, so a new leader continues where the last one stopped.
+The timers are in the replicated state, so a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class TimerLoop(LeaderLoop):
         self._replica = replica
         self._may_plan_zones = may_plan_zones
         self._next_ms: int | None = None  # when the loop will next wake
-        self._stuck = 0  # due records that the last pass could not act on
+        self._stuck = 0  # number of due timers that the last pass could not act on
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
@@ -44,8 +44,9 @@ class TimerLoop(LeaderLoop):
     async def _pass(self) -> None:
         clock, timers = self._replica.clock, self._replica.state.timers
         time_slice = TimeSlice(clock)
-        # Timers that the last pass could not act on stay first in the heap. Fetch that many more,
-        # so that they do not hide the others.
+        # A due timer that cannot be acted on, for example because its namespace is moving, stays at
+        # the front of the heap. Fetch one extra timer for each such timer, so that they do not
+        # crowd out those that can be acted on.
         due = timers.due(clock.now_ms(), BATCH_MAX + self._stuck) if clock.is_known else []
         batch: list[tuple[Timed, Command]] = []
         for record in due:

@@ -1,8 +1,9 @@
 """Raises the cluster's command schema once every member supports a newer one.
 
-Each member announces its schema in the first frame of every Raft connection, and the leader logs
-the minimum. replica.py refuses commands above the logged schema, which never decreases. A member
-that has not connected since this node started counts as supporting nothing new.
+Each member announces its newest schema in the first frame of every Raft connection. The leader
+writes the lowest of those to the Raft log as the cluster's schema, which never decreases.
+replica.py refuses commands that need a higher one. A member that has not connected since this node
+started counts as supporting nothing new.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from tocsin_node.core.command import SCHEMA, EnableAuth, UseSchema
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
-LOOK_S = 1.0  # poll interval while a member is older or has not connected yet
+LOOK_S = 1.0  # poll interval while a member runs an older release or has not connected yet
 
 log = logging.getLogger(__name__)
 
 
 class Upgrade(LeaderLoop):
-    """Enables the newest schema and, if configured, authentication, unless both are enabled."""
+    """Enables the newest schema and, if configured, authentication. Idle if both are already on."""
 
     def __init__(self, replica: Replica, *, schema: int = SCHEMA) -> None:
         super().__init__("upgrade")

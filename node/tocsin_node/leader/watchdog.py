@@ -1,7 +1,8 @@
 """The leader loop that raises `must_succeed_within` alerts.
 
-It also logs alerts, their ends, dead letters, and events dropped by full subscriptions. The rule is
-in core/rules/alerts.py and reads only replicated state. Raising an alert twice has no effect.
+It also writes a log message when an alert starts or ends, when a run fails permanently, and when a
+full subscription drops events. core/rules/alerts.py decides from the replicated state whether a job
+is late. Raising an alert twice has no effect.
 """
 
 from __future__ import annotations
@@ -17,8 +18,10 @@ from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000
 HALTED_LOOK_MS = 200
-LOGGED_MAX = 10  # most dead letters per entry that are logged by name
-NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
+LOGGED_MAX = 10  # most failed runs that are logged by name for one Raft log entry
+# Retry delay for an alert that was rejected because the log entry's timestamp was still before the
+# job's deadline, which is rare.
+NOT_DUE_MS = 50
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +33,8 @@ class Watchdog(LeaderLoop):
         super().__init__("watchdog")
         self._replica = replica
         self._alerted: dict[str, None] = {}  # alerted jobs whose recovery is not logged yet
-        self._dropped: dict[str, int] = {}  # dropped events by subscription, as last logged
+        # each subscription's dropped event count, as last logged
+        self._dropped: dict[str, int] = {}
         self._halted_count = 0
         replica.subscribe(self._on_changes)
 
@@ -73,7 +77,7 @@ class Watchdog(LeaderLoop):
             elif name in self._alerted:
                 del self._alerted[name]
                 if changes.state.moves.halts(name):
-                    continue  # it has moved to another shard, with its alert
+                    continue  # the alert has not ended, but moves with its job to another shard
                 why = (
                     "a run succeeded or the job was edited"
                     if name in jobs
@@ -96,8 +100,9 @@ class Watchdog(LeaderLoop):
     async def _pass(self) -> None:
         """Raises the alerts that are due, or sleeps until the next one."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        # Late jobs of a moving namespace cannot get an alert, so they stay first in the heap. Fetch
-        # that many more, so that they do not hide the others.
+        # A late job cannot get an alert while its namespace is moving to another shard, so it stays
+        # at the front of `late_jobs`. Fetch one extra job for each such job, so that they do not
+        # crowd out the late jobs that can get an alert.
         found = state.alerts.late_jobs(now_ms, BATCH_MAX + self._halted_count)
         late = [job for job in found if not state.moves.halts(job.name)]
         self._halted_count = len(found) - len(late)
@@ -106,7 +111,7 @@ class Watchdog(LeaderLoop):
             return
         if not late:
             next_ms = state.alerts.next_ms()
-            # Limit the sleep, because cluster time can be set forward.
+            # Limit the sleep, because the timer would not notice if cluster time is set forward.
             await self._wake.wait(None if next_ms is None else min(next_ms - now_ms, SLEEP_MS_MAX))
             return
         results = await self._replica.execute_many(

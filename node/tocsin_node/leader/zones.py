@@ -24,10 +24,11 @@ COMMAND_BYTES = 32 * 1024  # most rule bytes per command, unless one zone alone 
 
 
 class ZoneKeeper(LeaderLoop):
-    """Stores zone rules from `database`, the tzdata that is installed on this node.
+    """Copies zone rules into the replicated state from `database`, this node's installed tzdata.
 
     Attributes:
-        ask_home: on a shard other than home, returns home's rules for some zones, within a timeout.
+        ask_home: fetches the rules that shard 0 has stored for the given zones, within the given
+            timeout. It is set only on the other shards.
     """
 
     def __init__(self, replica: Replica, database: ZoneDatabase) -> None:
@@ -44,7 +45,8 @@ class ZoneKeeper(LeaderLoop):
     ) -> None:
         """Stores the rules of any zones in these definitions that are not stored yet.
 
-        Does nothing until every member supports `SetZones`; plans then use the installed tzdata.
+        Does nothing until every member supports `SetZones`. Until then, jobs are planned with the
+        leader's installed tzdata.
 
         Raises:
             RaftError: the outcome is unknown. The call is safe to repeat.
@@ -55,7 +57,7 @@ class ZoneKeeper(LeaderLoop):
         await self.know_zones({key for spec in specs for key in zones_of(spec)}, timeout=timeout)
 
     async def know_zones(self, keys: Iterable[str], *, timeout: float = PROPOSE_TIMEOUT_S) -> None:
-        """Stores the zones that are new here: with home's rules, or else the installed ones."""
+        """Stores rules for the zones that have none yet, from shard 0 or the installed tzdata."""
         state = self._replica.state
         new = sorted(key for key in keys if key not in state.zones)
         if new and self.ask_home is not None:
@@ -72,7 +74,7 @@ class ZoneKeeper(LeaderLoop):
             await self._replica.execute(SetZones(part), timeout=timeout, reserved=True)
 
     async def _run(self) -> None:
-        while self._replica.state.schema < SetZones.schema:  # noqa: ASYNC110 -- as in upgrade.py
+        while self._replica.state.schema < SetZones.schema:  # noqa: ASYNC110 -- upgrades are rare
             await asyncio.sleep(LOOK_S)
         await super()._run()
 
