@@ -31,6 +31,16 @@ def work(ctx: Context, a: int, folder: str) -> dict[str, object]:
     }
 
 
+def saves(ctx: Context) -> list[object]:
+    """Returns what a checkpoint raises."""
+    try:
+        ctx.save_checkpoint(b"half")
+    except BaseException as error:
+        details = [getattr(error, name, None) for name in ("reason", "metadata")]
+        return [type(error).__name__, str(error), *details]
+    return []
+
+
 def fails(ctx: Context, how: str) -> None:
     if how == "declined":
         raise Declined("the card")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import json
 import logging
@@ -31,9 +32,12 @@ from tocsin import (
     TimedOut,
     Worker,
 )
+from tocsin.context import Control
+from tocsin.errors import Overloaded
 from tocsin.logs import AttemptFilter
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker._attempt import NO_THREAD
+from tocsin.worker import _process
+from tocsin.worker._attempt import NO_THREAD, _ProcessCall
 
 WITHIN = 30.0
 
@@ -90,6 +94,35 @@ async def test_each_attempt_has_a_process_and_what_it_says_arrives(tmp_path: Pat
         first = done.attempts[0].error
         assert first is not None
         assert (first.kind, first.message) == ("ConnectionError", "the first attempt")
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (
+            Overloaded("no room", reason="QUOTA_EXCEEDED", metadata={"limit": "total_checkpoints"}),
+            ["Overloaded", "no room", "QUOTA_EXCEEDED", {"limit": "total_checkpoints"}],
+        ),
+        (LeaseLost("the lease has ended"), ["LeaseLost", "the lease has ended", None, None]),
+    ],
+    ids=["over-quota", "lease-lost"],
+)
+@pytest.mark.slow
+def test_a_failed_checkpoint_raises_the_same_error_in_a_process(error, expected):
+    class Refusing(Control):
+        def save(self, data):
+            saved = concurrent.futures.Future()
+            saved.set_exception(error)
+            return saved
+
+    work = _process.Work(
+        call=_ProcessCall("saves", process_handlers.saves, b"", False),
+        failure=Retry().failure,
+        context=run_handler(lambda ctx: None).context,
+        interrupt=False,
+        ends=None,
+    )
+    assert json.loads(_process.run(work, Refusing(), grace=1)) == expected
 
 
 async def test_how_a_process_fails_is_told_and_the_handler_s_policy_holds_for_it(

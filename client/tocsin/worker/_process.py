@@ -204,8 +204,7 @@ def _listen(pipe: Connection, control: Control, outcome: dict[str, Any]) -> None
 def _save(pipe: Connection, control: Control, number: int, data: bytes) -> None:
     def saved(future: concurrent.futures.Future[None]) -> None:
         error = future.exception() if not future.cancelled() else LeaseLost("not saved")
-        told = None if error is None else (type(error).__name__, str(error))
-        _send(pipe, ("saved", number, told))
+        _send(pipe, ("saved", number, error))
 
     control.save(data).add_done_callback(saved)
 
@@ -357,11 +356,11 @@ class _ChildControl(Control):
         self.send((kind, number, data))
         return future
 
-    def _saved(self, number: int, error: tuple[str, str] | None) -> None:
+    def _saved(self, number: int, error: BaseException | None) -> None:
         future = self._saves.pop(number)
         if not future.set_running_or_notify_cancel():
             return
         if error is None:
             future.set_result(None)
         else:
-            future.set_exception(_cause(*error))
+            future.set_exception(error)
