@@ -27,7 +27,7 @@ import tocsin
 from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
-from tocsin.worker import GC_ALLOCATIONS, GC_DEFAULT, _connection, _session
+from tocsin.worker import GC_ALLOCATIONS, _connection, _session
 from tocsin.worker._assigned import Assignment
 from tocsin.worker._attempt import Attempt, Environment, WorkerServices
 from tocsin.worker._executor import LoopQueue
@@ -898,12 +898,14 @@ def test_a_worker_that_has_the_process_collects_garbage_seldom_unless_told_other
 
     monkeypatch.setattr(Worker, "_run", run)
     at_first = gc.get_threshold()
-    before = set_before or GC_DEFAULT
+    ask = [sys.executable, "-IS", "-c", "import gc; print(*gc.get_threshold())"]
+    default = tuple(map(int, subprocess.check_output(ask).split()))
+    before = set_before or default
     gc.set_threshold(*before)
     try:
         with pytest.raises(KeyboardInterrupt):
             Worker(["127.0.0.1:1"]).run()
-        assert seen == [set_before or (GC_ALLOCATIONS, *GC_DEFAULT[1:])]
+        assert seen == [set_before or (GC_ALLOCATIONS, *default[1:])]
         assert gc.get_threshold() == before
     finally:
         gc.set_threshold(*at_first)

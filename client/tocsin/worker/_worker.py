@@ -59,7 +59,9 @@ __all__ = ["Retry", "Worker"]
 log = logging.getLogger("tocsin.worker")
 
 _HANDLER_NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
-GC_DEFAULT = (700, 10, 10)  # the default garbage collection thresholds up to Python 3.12
+# The interpreter's default garbage collection thresholds.
+GC_DEFAULT = (2000, 10, 10) if sys.version_info >= (3, 13) else (700, 10, 10)
+_GC_DEFAULT_INCREMENTAL = (2000, 10, 0)  # the incremental collector of Python 3.14 has no third one
 # The garbage collector's threshold during `Worker.run`: it collects when allocations exceed
 # deallocations by this many objects.
 GC_ALLOCATIONS = 50_000
@@ -577,7 +579,7 @@ def _raised_gc_threshold() -> Iterator[None]:
     collector would repeatedly scan the objects of thousands of active runs.
     """
     before = gc.get_threshold()
-    if before != GC_DEFAULT:
+    if before not in (GC_DEFAULT, _GC_DEFAULT_INCREMENTAL):
         yield
         return
     gc.set_threshold(GC_ALLOCATIONS, *before[1:])
