@@ -27,7 +27,6 @@ from tocsin_node.verify.drill import (
     LEASE_S,
     RETRY_S,
     Drill,
-    DrillResult,
     Planned,
     Scenario,
 )
@@ -120,13 +119,6 @@ class LiveDrill(Drill):
             address, seed, namespace=namespace, like=like, slower=SLOWER, editors=1, triggers=1
         )
         self._seen: dict[str, Run] = {}
-
-    async def run(self) -> DrillResult:
-        """Runs the drill. SIGTERM cancels it like Ctrl-C, so that its jobs are deleted."""
-        task = asyncio.current_task()
-        assert task is not None, "is run by asyncio.run"
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        return await super().run()
 
     def _make_cluster(self, folder: Path) -> LiveCluster:
         return LiveCluster(folder, self._address, self.namespace)

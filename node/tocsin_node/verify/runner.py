@@ -28,7 +28,7 @@ from rich.table import Table
 
 from tocsin import TocsinError
 from tocsin_node.schedule import use_packaged_zones
-from tocsin_node.verify import report
+from tocsin_node.verify import report, stopping
 from tocsin_node.verify.cluster import DrillFailed
 from tocsin_node.verify.drill import Drill, DrillResult
 from tocsin_node.verify.live import LiveDrill, addresses
@@ -94,12 +94,13 @@ def main(options: Options) -> int:
     at_once = options.at_once
     holding = _in_parallel(iter(tasks), at_once) if at_once > 1 else map(_run_task, tasks)
     try:
-        for each in holding:
-            found.append(each)
-            took = f"after {(time.monotonic() - began) / 60:.0f} minutes"
-            console.print(
-                f"[bold]{len(found)} done[/bold] {took}, about {left_s() / 60:.0f} minutes left"
-            )
+        with stopping.interruptible():
+            for each in holding:
+                found.append(each)
+                took = f"after {(time.monotonic() - began) / 60:.0f} minutes"
+                console.print(
+                    f"[bold]{len(found)} done[/bold] {took}, about {left_s() / 60:.0f} minutes left"
+                )
     except KeyboardInterrupt:
         console.print("interrupted; results so far:")
         if not options.minutes:
@@ -152,7 +153,11 @@ def _plan(
 
 def _in_parallel(tasks: Iterator[Task], at_once: int) -> Iterator[DrillResult | NotRun]:
     """Runs each drill in its own process, so that their clients do not delay each other."""
-    pool = ProcessPoolExecutor(at_once, multiprocessing.get_context("spawn"), max_tasks_per_child=1)
+    spawning = multiprocessing.get_context("spawn")
+    theirs, ours = spawning.Pipe(duplex=False)
+    pool = ProcessPoolExecutor(
+        at_once, spawning, stopping.follow_parent, (theirs,), max_tasks_per_child=1
+    )
     held: set[Future[DrillResult | NotRun]] = set()
     try:
         while True:
@@ -163,7 +168,9 @@ def _in_parallel(tasks: Iterator[Task], at_once: int) -> Iterator[DrillResult | 
             for each in done:
                 yield each.result()
     finally:
+        ours.close()  # stops the drills that are still running
         pool.shutdown(wait=True, cancel_futures=True)
+        theirs.close()
 
 
 def _run_task(task: Task) -> DrillResult | NotRun:
@@ -194,7 +201,7 @@ def _report(
         console.print(f"[dim]{time.monotonic() - began:5.1f} s[/dim]  {who}{text}")
 
     try:
-        held = asyncio.run(make(folder, say).run())
+        held = stopping.run(make(folder, say).run())
     except (DrillFailed, NoCompiler) as failure:
         console.print(f"[red]could not run:[/red] {who}{escape(str(failure))}")
         console.print(f"logs are kept in {folder}")
@@ -223,7 +230,7 @@ def _live(options: Options, console: Console) -> int:
         task = Task("live", options.seed, options.keep, parallel=False)
         make = partial(_live_drill, everybody, options.seed, namespace, seconds)
         found.append(_report(task, console, "", make))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt:
         console.print("interrupted; nothing was checked")
     except TocsinError as error:
         console.print(f"[red]could not run:[/red] {escape(str(error))}")
