@@ -203,6 +203,45 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
         assert (await admin.get_job("admin/chat")).queue == "admin-notifications"
 
 
+async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_path):
+    async def shown(client):
+        stalls = await client.list_stalls()
+        return {
+            "limits": sorted([each.name async for each in client.list_queues("NAMESPACE")]),
+            "usage": sorted([each.name async for each in client.list_usage()]),
+            "pauses": sorted({each.stall.subject for each in stalls}),
+            "senders": [each.stall.kind for each in await client.list_stalls(notifications=True)],
+        }
+
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await add_team(cluster, admin, "a", 1)
+        await admin.create_job(ALL)
+        for namespace in "a", "admin":
+            await admin.pause_queue(namespace, kind="NAMESPACE")
+        root = credentials.read(cluster.shards[0].admin_file)
+
+        async def client_with(name, *roles):
+            token = await admin.create_token(name, roles)
+            credentials.write(path := tmp_path / f"{name}.cred", replace(root, token=token.secret))
+            return cluster.client(credentials=path)
+
+        async with await client_with("both", "viewer:*", "monitor") as monitor:
+            both = ["a", "admin"]
+            everything = {"limits": both, "usage": both, "pauses": both, "senders": ["no_sender"]}
+            assert await shown(admin) == await shown(monitor) == everything
+            assert (await monitor.get_queue("admin", "NAMESPACE")).paused
+            assert (await monitor.get_usage("admin")).by_name["jobs"].used == 1
+        async with await client_with("viewer", "viewer:*") as viewer:
+            own = {"limits": ["a"], "usage": ["a"], "pauses": ["a"], "senders": []}
+            assert await shown(viewer) == own
+            with pytest.raises(NotAllowed, match="needs the role admin"):
+                await viewer.get_queue("admin", "NAMESPACE")
+            with pytest.raises(NotAllowed, match="needs the role admin"):
+                await viewer.get_usage("admin")
+            with pytest.raises(NotAllowed, match="needs the role admin"):
+                await viewer.list_stalls("admin")
+
+
 async def test_apply_names_every_missing_grant_and_role(tmp_path):
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await add_team(cluster, admin, "a", 1)

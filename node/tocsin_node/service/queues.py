@@ -219,10 +219,10 @@ class QueueService(ServiceBase):
         name = _name(request.name, "name", faults)
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
+        if kind is ScopeKind.NAMESPACE and not context.caller.sees_counts(name):
+            raise context.caller.missing(Role.VIEWER, name)
         visible = self._visible(kind, context.caller)
         if visible is not None and name not in visible:
-            if kind is ScopeKind.NAMESPACE:
-                raise context.caller.missing(Role.VIEWER, name)
             raise context.caller.missing(
                 Role.VIEWER, purpose=f"in a namespace that has queue {name}"
             )
@@ -252,6 +252,8 @@ class QueueService(ServiceBase):
             gate = state.gates.get((kind, name))
             if (position is not None and name <= position[1]) or not wanted(gate):
                 continue
+            if kind is ScopeKind.NAMESPACE and not context.caller.sees_counts(name):
+                continue
             proto = self._filled(kind, name, counts, workers)
             if not page.takes(proto.ByteSize()):
                 last = (0, response.queues[-1].name)
@@ -261,7 +263,10 @@ class QueueService(ServiceBase):
         return response
 
     def _visible(self, kind: ScopeKind, caller: Caller) -> frozenset[str] | None:
-        """The names of the queues or namespaces that the caller may read; None means all."""
+        """The names of the queues or namespaces that the caller may read.
+
+        None means all queues, or all namespaces for which `caller.sees_counts` is true.
+        """
         if kind is ScopeKind.QUEUE:
             return caller.visible_queues(self._replica.state.access)
         return None if caller.sees_totals else caller.scopes[Role.VIEWER]

@@ -96,6 +96,13 @@ class Caller:
         """Whether the caller may see counts that include every namespace."""
         return self.has(Role.MONITOR) or self.has(Role.VIEWER)
 
+    def sees_counts(self, name: str) -> bool:
+        """Whether the caller may see the counts and limits of a namespace, or of a name in it.
+
+        Unlike `sees_totals`, this excludes the `closed` namespace, except for a monitor.
+        """
+        return self.has(Role.MONITOR) or self.sees(name)
+
     def operates(self, name: str) -> bool:
         """Whether the caller may start runs of a job, given by its full name."""
         return self.has(Role.OPERATOR, namespace_of(name))

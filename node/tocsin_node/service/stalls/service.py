@@ -49,7 +49,7 @@ class Stalls(ServiceBase):
         faults, caller = Violations(), context.caller
         namespace = admission.parent(request.parent, "parent", faults, job_allowed=False).namespace
         faults.refuse_if_any()
-        if namespace and not caller.sees_totals:
+        if namespace and not caller.sees_counts(namespace):
             caller.require(Role.VIEWER, namespace)
         await self._fresh(request.stale_ok, context)
 

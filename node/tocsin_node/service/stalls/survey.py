@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import nsmallest
 from itertools import islice
 
@@ -48,10 +48,7 @@ class StallScan:
         self, state: State, now_ms: int, serving: Serving, caller: Caller, namespace: str
     ) -> None:
         self._state, self._caller, self._namespace = state, caller, namespace
-        self._counts: Callable[[str], bool] = (
-            (lambda name: True) if caller.sees_totals else caller.sees
-        )
-        self._diagnosis = Diagnosis(state, now_ms, serving, self._counts)
+        self._diagnosis = Diagnosis(state, now_ms, serving, caller.sees_counts)
         self._groups: dict[tuple[str, str], Group] = {}
         self._response = job_pb2.ListStallsResponse()
         put_time(self._response.scan_time, now_ms)
@@ -85,7 +82,7 @@ class StallScan:
         self._response.groups.extend(largest)
 
     def _covers(self, name: str) -> bool:
-        return self._namespace in ("", namespace_of(name)) and self._counts(name)
+        return self._namespace in ("", namespace_of(name)) and self._caller.sees_counts(name)
 
     def _add_pauses(self) -> Iterator[None]:
         """Adds a group for each paused queue or namespace, even if no run waits for it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
 
 from tocsin.v1 import job_pb2
@@ -31,9 +31,6 @@ class UnheardScan:
     ) -> None:
         self._state, self._now_ms, self._diagnosis = state, now_ms, diagnosis
         self._caller, self._namespace = caller, namespace
-        self._counts: Callable[[str], bool] = (
-            (lambda name: True) if caller.sees_totals else caller.sees
-        )
         self._groups: dict[tuple[str, str], Group] = {}
 
     def scan(self) -> Iterator[None]:
@@ -56,7 +53,7 @@ class UnheardScan:
         return response
 
     def _covered(self, name: str) -> Job | None:
-        is_covered = self._namespace in ("", namespace_of(name)) and self._counts(name)
+        is_covered = self._namespace in ("", namespace_of(name)) and self._caller.sees_counts(name)
         return self._state.job(name) if is_covered else None
 
     def _check_watched(self, job: Job) -> None:

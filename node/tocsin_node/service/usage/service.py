@@ -96,7 +96,7 @@ class UsageService(ServiceBase):
         faults.refuse_if_any()
         parameters = "ListUsage", request.parent, request.query
         position = decode_token(request.page_token, *parameters)
-        if parent and not caller.sees_totals:
+        if parent and not caller.sees_counts(parent):
             caller.require(Role.VIEWER, parent)
         await self._fresh(request.stale_ok, context)
         usage, pace = await self.usage(), self._slices.begin()
@@ -109,7 +109,7 @@ class UsageService(ServiceBase):
                 for rank, name in part
                 if text in name
                 and parent in ("", name)
-                and (caller.sees_totals or caller.sees(name))
+                and caller.sees_counts(name)
                 and (holds is None or holds(name))
             )
         first = bisect_right(ranks, (position[0], after)) if position else 0
