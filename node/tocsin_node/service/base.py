@@ -34,7 +34,7 @@ SETTLE_STEPS_MAX = 1_000
 _T = TypeVar("_T")
 
 # Rejections that mean a concurrent change came first. The write is then planned again.
-_CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
+CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
 @dataclass(frozen=True)
@@ -120,13 +120,13 @@ class ServiceBase:
                 refused_now = machine.refusal(self._replica.state, decided)
                 if refused_now is not None and not is_current:
                     decided = None  # the state may be stale, so decide again after a read barrier
-                elif refused_now is not None and refused_now.reason not in _CONFLICTS:
+                elif refused_now is not None and refused_now.reason not in CONFLICTS:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):
                 try:
                     applied = await self._replica.execute(decided, timeout=context.timeout_s())
                 except Refused as refused:
-                    if refused.rejected.reason not in _CONFLICTS or attempt + 1 == REPLANS_MAX:
+                    if refused.rejected.reason not in CONFLICTS or attempt + 1 == REPLANS_MAX:
                         raise
                     continue
                 return applied.value

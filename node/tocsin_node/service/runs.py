@@ -24,7 +24,7 @@ from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations, due
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine, shares
+from tocsin_node.core import shares
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected
@@ -50,7 +50,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service._sweeps import SLICE_RUNS, SweepRequest, Sweeps
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Caller, Role
-from tocsin_node.service.base import all_answers
+from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
@@ -74,7 +74,7 @@ _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
 log = logging.getLogger(__name__)
 
 
-class RunService:
+class RunService(ServiceBase):
     """The RPCs of RunService. service/routing.py decides which node handles a unary call."""
 
     def __init__(
@@ -85,12 +85,12 @@ class RunService:
         *,
         knows_leader: Callable[[], bool] = lambda: True,
     ) -> None:
+        super().__init__(replica)
         self.watch_by_time: Callable[[run_pb2.WatchRunsRequest, CallContext], _Frames] | None = None
         self._by_creation = RunOrder(
             replica, _position, lambda run: run.create_index, _created_after
         )
         self._knows_leader = knows_leader
-        self._replica = replica
         self._slices = slices
         self._dispatcher = dispatcher
         self._sweeps = Sweeps(replica, slices)
@@ -297,7 +297,7 @@ class RunService:
         await self._fresh(False, context)
         requests, reason = self._replica.state.requests, getattr(request, "reason", "")
         body = _sweep_digest(request, admission.note(reason, "reason", Violations()))
-        key = self._key(context, request.request_id, body, namespace_of(request.parent))
+        key = self._scoped_key(context, request.request_id, body, namespace_of(request.parent))
         if (known := requests.find(key)) is not None:
             is_reused = known.digest != key.digest
         else:
@@ -325,14 +325,16 @@ class RunService:
         names = tuple(reversed(found))
         body = digest("RetryRuns", names)
         request_id = f"{request.request_id}.{body.hex()[:8]}"
-        key = self._key(context, request_id, body)
-        return list(reversed(await self._change(key, names, commands.RetryRuns, context)))
+        key = self._scoped_key(context, request_id, body)
+        return list(
+            reversed(await self._change_in_batches(key, names, commands.RetryRuns, context))
+        )
 
     def _check_id(self, request: _ChangeRequest, faults: Violations) -> None:
         if request.request_id or not request.validate_only:
             admission.request_id(request.request_id, faults)
 
-    def _key(
+    def _scoped_key(
         self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
     ) -> RequestKey:
         """Builds the key by which a repeat of this request is recognized.
@@ -356,7 +358,7 @@ class RunService:
         is_sharded = self._replica.state.sharding.is_sharded
         recalled: list[run_pb2.ItemResult] = []
         if is_sharded and len(set(map(namespace_of, names))) > 1:
-            recalled = self._recall(self._key(context, request_id, body(names)), names)
+            recalled = self._recall(self._scoped_key(context, request_id, body(names)), names)
             names = names[len(recalled) :]
         namespaces = [namespace_of(name) if is_sharded else "" for name in names]
         groups: dict[str, list[str]] = {}
@@ -365,8 +367,8 @@ class RunService:
 
         async def change(namespace: str) -> Iterator[run_pb2.ItemResult]:
             own = tuple(groups[namespace])
-            key = self._key(context, request_id, body(own), namespace)
-            return iter(await self._change(key, own, command, context))
+            key = self._scoped_key(context, request_id, body(own), namespace)
+            return iter(await self._change_in_batches(key, own, command, context))
 
         answers = all_answers(await asyncio.gather(*map(change, groups), return_exceptions=True))
         results = dict(zip(groups, answers, strict=True))
@@ -384,7 +386,7 @@ class RunService:
             body = digest(_retry_method(request), names)
         else:
             body = digest("CancelRuns", names, admission.note(request.reason, "reason", faults))
-        return self._recall(self._key(context, request.request_id, body), names)
+        return self._recall(self._scoped_key(context, request.request_id, body), names)
 
     def _recall(self, key: RequestKey, names: tuple[str, ...]) -> list[run_pb2.ItemResult]:
         """Returns the stored result for each run in the batches already applied under `key`."""
@@ -398,7 +400,7 @@ class RunService:
             refusals += core_runs.read_refusals(known.subject)
         return list(map(_item, names, refusals))
 
-    async def _change(
+    async def _change_in_batches(
         self, key: RequestKey, names: tuple[str, ...], command: _Command, context: CallContext
     ) -> list[run_pb2.ItemResult]:
         """Changes the named runs in batches, each one a log entry with its own request id.
@@ -421,14 +423,6 @@ class RunService:
             part = names[at : at + len(refusals)]  # a repeated batch keeps its original length
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
         return results
-
-    async def _execute(self, command: commands.Command, context: CallContext) -> Any:
-        """Proposes a command unless the current state rejects it, and returns its result."""
-        if machine.refusal(self._replica.state, command) is not None:
-            await self._fresh(False, context)
-            if (refused := machine.refusal(self._replica.state, command)) is not None:
-                raise status.of_rejected(refused)
-        return (await self._replica.execute(command, timeout=context.timeout_s())).value
 
     async def _would_change(
         self,
@@ -464,7 +458,7 @@ class RunService:
         if request.parent and self._replica.state.sharding.is_sharded:
             await self.check_sweep_id(request, context)
         body = _sweep_digest(request, sweep.reason)
-        key = self._key(context, request.request_id, body, namespace_of(request.parent))
+        key = self._scoped_key(context, request.request_id, body, namespace_of(request.parent))
         whose = holder(context.caller, sweep.parent.namespace)
         if context.accepted_ms:
             sweep = sweep.as_of(context.accepted_ms)
@@ -478,11 +472,6 @@ class RunService:
             "changed_count": swept.changed_count,
             "in_progress": not swept.done,
         }
-
-    async def _fresh(self, stale_ok: bool, context: CallContext) -> None:
-        """Waits until the local state holds every write acknowledged before the call."""
-        if not stale_ok:
-            await self._replica.engine.read_barrier(timeout=context.timeout_s())
 
     def _shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
         """Converts a run, adding why it waits and its progress, which only the leader knows."""

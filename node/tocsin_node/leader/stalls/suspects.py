@@ -8,7 +8,7 @@ from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.core.store.state import State
 
 COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
-SHARDS = 256
+SEEN_SETS = 256  # how many sets a `Seen` spreads its names over
 
 
 class Seen:
@@ -18,20 +18,20 @@ class Seen:
     """
 
     def __init__(self) -> None:
-        self._shards = [set[str]() for _ in range(SHARDS)]
+        self._sets = [set[str]() for _ in range(SEEN_SETS)]
 
     def add(self, name: str) -> bool:
         """Adds a name, and returns whether it was new."""
         # Choose the set by the high bits of the hash. A set places its items by the low bits, so
         # names with equal low bits would collide.
-        shard = self._shards[(hash(name) >> 32) % SHARDS]
-        is_new = name not in shard
-        shard.add(name)
+        names = self._sets[(hash(name) >> 32) % SEEN_SETS]
+        is_new = name not in names
+        names.add(name)
         return is_new
 
     def free(self) -> Iterator[None]:
-        for shard in self._shards:
-            shard.clear()
+        for names in self._sets:
+            names.clear()
             yield
 
 

@@ -26,14 +26,14 @@ from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.job_traits import has_links, has_relative_names
 from tocsin_node.core.model import JobSpec, namespace_of
-from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.result import Applied, Rejected, Result
 from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
-from tocsin_node.service.base import all_answers, settled
+from tocsin_node.service.base import CONFLICTS, all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
 
@@ -232,7 +232,7 @@ class ApplyCall:
             for part, answer in zip(parts, outcomes, strict=True):
                 for (place, one), outcome in zip(part, answer, strict=True):
                     done[place] = outcome
-                    if outcome.refusal is not None and outcome.refusal.reason in _CONFLICTS:
+                    if outcome.refusal is not None and outcome.refusal.reason in CONFLICTS:
                         moved[place] = one
             open_ = moved
         return [done[place] for place in range(len(wanted))]
@@ -296,7 +296,7 @@ class ApplyCall:
                 if subject is None:
                     continue
                 for (place, one), (mark, _) in zip(part, _results(Applied(subject)), strict=True):
-                    if mark in _CONFLICTS:
+                    if mark in CONFLICTS:
                         open_[place] = one
                     else:
                         done[place] = _outcome(one.name, mark, None, None)
@@ -398,10 +398,6 @@ def _outcomes_without_write(command: Batch) -> list[str]:
         return []
     said = [item for item in command.items if isinstance(item, str)]
     return said if len(said) == len(command.items) else []
-
-
-# Rejections that mean a concurrent change came first. The next round plans the job again.
-_CONFLICTS = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
 def _outcome(name: str, mark: str, result: Result | None, refused: RequestError | None) -> Outcome:

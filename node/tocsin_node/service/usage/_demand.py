@@ -29,8 +29,8 @@ UPCOMING_REST_MAX_MS = 5 * MINUTE_MS
 SCANNED_MINUTES = (LOOKAHEAD_MAX_MS + 2 * UPCOMING_REST_MAX_MS) // MINUTE_MS + 2
 RUNS_PER_STEP = 16
 # The names of the jobs that a scan has seen are spread over this many sets, so that resizing a set
-# never takes long. This has nothing to do with the cluster's shards.
-SHARDS = 64
+# never takes long.
+SEEN_SETS = 64
 
 _BACKFILL = Cause.BACKFILL
 
@@ -143,12 +143,12 @@ class Upcoming(OccurrenceCounter):
             yield
 
     def _jobs(self) -> Iterator[Job | None]:
-        shards = [set[str]() for _ in range(SHARDS)]
+        sets = [set[str]() for _ in range(SEEN_SETS)]
         for jobs in self._state.due.walk(self.end_ms, RUNS_PER_STEP):
             if not jobs:
                 yield None
             for job in jobs:
-                seen = shards[hash(job.name) % SHARDS]
+                seen = sets[hash(job.name) % SEEN_SETS]
                 if job.name not in seen:  # `due.walk` may yield a job twice
                     seen.add(job.name)
                     yield job
