@@ -13,13 +13,21 @@ from tocsin.worker._lease import Key, Lease
 # which use the same stream.
 REPORTS_IN_FLIGHT_MAX = 8
 REPORT_EVERY = 0.01  # minimum seconds between two frames, unless enough reports wait to fill one
-# Seconds that a report waits while other attempts still run, so that theirs can share its frame.
-REPORT_SIBLINGS = 0.002
 # Used instead of REPORT_EVERY while an earlier frame is unanswered, which means the node is busy.
 REPORT_BEHIND = 0.1
 REPORT_BUSY = 0.25  # seconds to collect reports while other runs are waiting to start
 REPORT_BYTES_MAX = 1024 * 1024  # size limit of a frame, far below the gRPC message limit
 BATCH_DEFAULT = 256  # items in one frame, if the leader names no limit
+
+# A log entry costs the cluster as much as several runs. A worker with up to FEW_SLOTS slots would
+# cause one for every run or two, so it reports attempts that end close together in one frame.
+FEW_SLOTS = 32
+SHORT_ATTEMPT = 0.05  # seconds; the report of a longer attempt does not wait for other attempts
+NEXT_END_WITHIN = 0.005  # seconds that the reports of short attempts wait for another one to end
+# Its slots stay empty until their reports are sent, so it does not pause between frames until this
+# many are unanswered, and then only for FEW_BEHIND seconds.
+FEW_IN_FLIGHT = 2
+FEW_BEHIND = 0.02
 
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # a successful attempt's report is just its result, as bytes
@@ -36,18 +44,22 @@ class Reports:
     Attributes:
         uses_groups: whether the leader accepts the compact frame format. It holds successes as
             parallel lists of runs, tokens and results, and can also carry the number of free slots.
-        gathering_since: when the oldest unsent report was added.
+        frees_slots: whether a slot is offered again only when its attempt's report is sent. The
+            leader then commits the report and the next grant in one log entry.
     """
 
-    def __init__(self, unacknowledged: Mapping[Key, Ended]) -> None:
+    def __init__(self, unacknowledged: Mapping[Key, Ended], slots: int) -> None:
         self.unsent = deque(unacknowledged.values())
         self.uses_groups = False
+        self.frees_slots = slots <= FEW_SLOTS
         self.batch_max = BATCH_DEFAULT
+        self._slots = slots
         self._unacknowledged = unacknowledged
         self._unanswered: dict[int, list[Ended]] = {}  # by frame number
         self._seq = 0
         self._sent_time = -math.inf
-        self.gathering_since = -math.inf
+        self._gathering_since = -math.inf
+        self._held_until = -math.inf
 
     def welcomed(self, welcome: worker_pb2.Welcome) -> None:
         self.batch_max = welcome.max_batch or BATCH_DEFAULT
@@ -55,14 +67,18 @@ class Reports:
 
     def add(self, ends: Sequence[Ended], now: float) -> None:
         if not self.unsent:
-            self.gathering_since = now
+            self._gathering_since = now
         self.unsent.extend(ends)
+        if self.frees_slots and all(now - lease.received < SHORT_ATTEMPT for lease, _ in ends):
+            self._held_until = min(now + NEXT_END_WITHIN, self._gathering_since + SHORT_ATTEMPT)
+        else:
+            self._held_until = -math.inf
 
     def answered(self, seq: int) -> Sequence[Ended]:
         """Marks frame number `seq` as answered by the leader, and returns the reports it held."""
         return self._unanswered.pop(seq, ())
 
-    def due(self, *, slots: int, is_busy: bool, is_running: bool) -> float:
+    def due(self, *, is_busy: bool, is_running: bool) -> float:
         """Returns when the next frame of reports is due.
 
         Reports are held briefly so that they share a frame. They are due at once if they fill a
@@ -76,12 +92,15 @@ class Reports:
         """
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
-        if len(self.unsent) >= min(slots, self.batch_max):
+        if len(self.unsent) >= min(self._slots, self.batch_max):
             return -math.inf
         if is_busy:
-            return self.gathering_since + REPORT_BUSY
-        paced = self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
-        return max(paced, self.gathering_since + REPORT_SIBLINGS) if is_running else paced
+            return self._gathering_since + REPORT_BUSY
+        if not self.frees_slots:
+            return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
+        held_until = self._held_until if is_running else -math.inf
+        is_behind = len(self._unanswered) >= FEW_IN_FLIGHT
+        return max(held_until, self._sent_time + FEW_BEHIND) if is_behind else held_until
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
         """Builds the next frame of reports. Returns None if no report still needs sending."""

@@ -32,15 +32,7 @@ from tocsin.worker._connection import HOME, TICK, Connection
 from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
-from tocsin.worker._reports import (
-    REPORT_BYTES_MAX,
-    REPORT_EVERY,
-    Ended,
-    Item,
-    Report,
-    Reports,
-    wire_lease,
-)
+from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
 from tocsin.worker._sharing import Share
 
 if TYPE_CHECKING:
@@ -369,7 +361,7 @@ class Session:
         self.table.new_stream()
         self._checkpoints.new_stream()
         self._heartbeats = Heartbeats(self.table)
-        self._reports = Reports(self._unacknowledged)
+        self._reports = Reports(self._unacknowledged, self._identity.slots)
         self._assign_seq = 0
         # The last credit sent: the number of slots offered, and the number of the last assignment
         # frame received by then.
@@ -669,9 +661,8 @@ class Session:
 
     def _reports_due(self) -> float:
         is_busy = self._worker.start_window.is_limiting and self.count_unbegun() > 0
-        return self._reports.due(
-            slots=self._identity.slots, is_busy=is_busy, is_running=bool(self._running)
-        )
+        is_running = bool(self._running or self._unconfirmed)
+        return self._reports.due(is_busy=is_busy, is_running=is_running)
 
     # Checkpoints
 
@@ -715,10 +706,8 @@ class Session:
                 return float("-inf")  # withdraw at once the slots that went to another shard
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
                 return self._credit_sent + COALESCE_LITTLE
-        if self._reports.unsent and self._reports.uses_groups:
-            # Wait for the next frame of reports, which also carries the credit. The leader can then
-            # commit the reports together with the grants that refill their slots.
-            return max(self._credit_sent + COALESCE, self._reports.gathering_since + REPORT_EVERY)
+        if self._reports.unsent and self._reports.frees_slots:
+            return float("inf")  # the frame with the reports will carry the credit
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:
@@ -734,6 +723,8 @@ class Session:
         report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
         if self._worker.sharing is not None:
             return max(0, min(self.share.credit, hello_room, report_room)), self._assign_seq
+        if self._reports.frees_slots:
+            taken += len(self._reports.unsent)
         free = max(0, min(self._identity.slots - taken, hello_room, report_room))
         unbegun = self.count_unbegun() + len(self._waiting) + len(self._unconfirmed)
         return self._worker.start_window.free(free, unbegun), self._assign_seq
