@@ -2,14 +2,48 @@
 
 from __future__ import annotations
 
-import threading
+import contextlib
+import contextvars
+import functools
+import os
+import queue
 from collections.abc import Callable
-from concurrent.futures import Future
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 from tocsin.context import Context
+from tocsin.worker._threads import ThreadRunner
 
 _T = TypeVar("_T")
+
+
+class _Request(Generic[_T]):
+    """A call on another thread, with the context variables of the thread that waits for it."""
+
+    name = "request"
+
+    def __init__(self, function: Callable[[], _T]) -> None:
+        self._call = functools.partial(contextvars.copy_context().run, function)
+        self.wake: queue.SimpleQueue[object] = queue.SimpleQueue()
+        self.returned: list[_T] = []
+        self.error: BaseException = TimeoutError()
+
+    def run_sync(self) -> bool:
+        try:
+            self.returned.append(self._call())
+        except BaseException as error:
+            self.error = error
+        self.wake.put(None)
+        return not self.returned
+
+    def no_thread(self, error: RuntimeError) -> None:
+        self.error = error
+        self.wake.put(None)
+
+
+@functools.cache
+def _threads(pid: int) -> ThreadRunner:
+    """The runner of one process. A forked child needs its own, as it inherits no threads."""
+    return ThreadRunner(flush=lambda: None)
 
 
 def call_until_stopped(context: Context, function: Callable[[], _T], timeout_s: float) -> _T:
@@ -19,23 +53,16 @@ def call_until_stopped(context: Context, function: Callable[[], _T], timeout_s: 
         TimeoutError: it did not return in time.
         Cancelled, LeaseLost, TimedOut, Draining: the attempt was stopped.
     """
-    outcome: Future[_T] = Future()
-    wake = threading.Event()
-
-    def run() -> None:
-        try:
-            outcome.set_result(function())
-        except BaseException as error:
-            outcome.set_exception(error)
-        wake.set()
-
-    forget = context.on_stop(lambda cause: wake.set())
+    request = _Request(function)
+    forget = context.on_stop(request.wake.put)
     try:
         context.check()
-        threading.Thread(target=run, name="tocsin-request", daemon=True).start()
-        wake.wait(timeout_s)
+        _threads(os.getpid()).add([request])
+        with contextlib.suppress(queue.Empty):
+            request.wake.get(timeout=max(0.0, timeout_s))
     finally:
         forget()
-    if not outcome.done() or outcome.exception() is not None:
-        context.check()
-    return outcome.result(timeout=0)
+    if request.returned:
+        return request.returned[0]
+    context.check()
+    raise request.error

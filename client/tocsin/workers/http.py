@@ -149,7 +149,8 @@ def run_http(
         Cancelled, LeaseLost, TimedOut, Draining: it was stopped.
     """
     began = time.monotonic()
-    values = _values(context)
+    texts = payload.url, payload.body or "", *payload.headers.values()
+    values = _values(context) if any("{{" in text for text in texts) else {}
     secret = _secret_headers(context, payload, secrets or Secrets())
     headers = merge_headers(
         {"User-Agent": USER_AGENT, "Accept-Encoding": "identity"},
