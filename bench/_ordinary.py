@@ -1,7 +1,7 @@
 """The work of `bench.ordinary`, and the processes that do it outside the built-in workers.
 
 python -m bench._ordinary site PORT [PEM]            answers every request with "ok"
-python -m bench._ordinary worker CONFIG SLOTS        runs the handlers `function` and `slow`
+python -m bench._ordinary worker CONFIG SLOTS        runs the handlers `function`, `logs`, `slow`
 python -m bench._ordinary bare KIND COUNT SLOTS URL PEM   does the work without Tocsin
 """
 
@@ -17,6 +17,7 @@ import random
 import ssl
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -26,9 +27,14 @@ COMMAND = "echo hi"
 SLOW_S = (0.05, 0.5)
 
 log = logging.getLogger("app")
+_thread = threading.local()
 
 
 def function() -> None:
+    """Does nothing, like the functions of the other queues in `bench.peers`."""
+
+
+def logs() -> None:
     log.info("done")
 
 
@@ -40,19 +46,23 @@ def slow(number: int) -> float:
 
 
 def _get(url: str, tls: ssl.SSLContext) -> None:
+    """Over HTTPS, a thread keeps its connection, or handshakes would be most of the work."""
     parts = urlsplit(url)
-    with contextlib.closing(
-        http.client.HTTPSConnection(parts.netloc, context=tls)
-        if parts.scheme == "https"
-        else http.client.HTTPConnection(parts.netloc)
-    ) as connection:
-        connection.request("GET", "/")
-        connection.getresponse().read()
+    if parts.scheme == "http":
+        connection = http.client.HTTPConnection(parts.netloc)
+    elif hasattr(_thread, "connection"):
+        connection = _thread.connection
+    else:
+        connection = _thread.connection = http.client.HTTPSConnection(parts.netloc, context=tls)
+    connection.request("GET", "/")
+    connection.getresponse().read()
+    if parts.scheme == "http":
+        connection.close()
 
 
 def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     """Prints the CPU seconds that the work took."""
-    work: Callable[[], object] = function
+    work: Callable[[], object] = logs if kind == "logs" else function
     if kind == "command":
         work = functools.partial(subprocess.run, ["/bin/sh", "-c", COMMAND], capture_output=True)
     elif kind in ("http", "https"):
@@ -68,6 +78,7 @@ def _worker(config: str, slots: str) -> None:
 
     worker = tocsin.Worker(config, slots=int(slots))
     worker.add_handler("function", lambda context: function())
+    worker.add_handler("logs", lambda context: logs())
     worker.add_handler("slow", lambda context, number: slow(number))
     worker.run()
 

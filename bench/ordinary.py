@@ -32,13 +32,13 @@ from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.runtime.ports import free_ports
 
 SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x200", "https:1x8")
-SHAPES += ("slow:1x8",)
+SHAPES += ("logs:1x8", "slow:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
 QUIET_CORES = 0.15  # below this, the uploads of logs have ended
-LOGS = {"function": b"done\n", "command": b"hi\n"}
+LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
-_SHAPE = re.compile(r"(function|command|http|https|slow):([1-9]\d{0,1})x([1-9]\d{0,3})")
+_SHAPE = re.compile(r"(function|logs|command|https?|slow):([1-9]\d?)x([1-9]\d{0,3})")
 
 
 def main() -> None:
@@ -134,7 +134,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
 
 
 def _worker_command(kind: str, config: str, slots: str, pem: Path) -> list[str]:
-    if kind in ("function", "slow"):
+    if kind in ("function", "logs", "slow"):
         return ["-m", "bench._ordinary", "worker", config, slots]
     http = ["http", "--allow-network", "127.0.0.1/32", "--ca", str(pem)]
     which = ["shell"] if kind == "command" else http

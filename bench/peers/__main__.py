@@ -56,7 +56,8 @@ HERE = Path(__file__).parent
 WORKERS = 2
 SLOTS = 8  # of an ordinary worker
 PATIENCE_S = 600.0
-GRAPHILE_PER_S, CELERY_PER_S = 8_000, 700  # what is surely taken in a second
+# Lower bounds for the jobs that a peer stores in a second.
+GRAPHILE_PER_S, CELERY_PER_S, CELERY_SYNCED_PER_S = 8_000, 700, 200
 LEAD_S = 6.0
 POLL_S, LAST_POLL_S = 0.1, 0.02  # the second as for Tocsin, once the end is near
 NODES = {"tocsin_1": 1, "tocsin_3": 3}
@@ -377,7 +378,7 @@ def celery(slots: int = 0) -> Iterator[Peer]:
             lambda count, due_s: call("enqueue", count, due_s),
             until_empty,
             work,
-            CELERY_PER_S,
+            CELERY_SYNCED_PER_S if slots else CELERY_PER_S,
         )
 
 
