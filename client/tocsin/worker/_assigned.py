@@ -81,7 +81,7 @@ class Assignment:
         self.known: dict[str, object] = {"attempt": self.attempt, "fencing_token": self.token}
 
     def field(self, name: str, index: int) -> object:
-        """Returns the `Context` field `name`, a key of `FIELDS`, for the group's run at `index`."""
+        """Returns one field of the `Context` of the run at `index`. `FIELDS` lists the names."""
         if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
             own = column[index]
             return self._group.distinct_due_time[own].ToDatetime(UTC) if name == "due_time" else own

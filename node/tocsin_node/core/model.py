@@ -229,7 +229,7 @@ class Dropped(Record, frozen=True):
     job: str  # the subscription
     count: int
     time_ms: int  # when the last event was dropped
-    index: int  # log index of the entry that caused it
+    index: int  # log index of the entry that dropped the last event
 
 
 class Schedule(Record, frozen=True):
@@ -259,7 +259,7 @@ class Schedule(Record, frozen=True):
 
 
 class Dates(Record, frozen=True):
-    """Local days, both inclusive, as 2026-12-25."""
+    """An inclusive range of local days, each formatted like 2026-12-25."""
 
     first: str
     last: str

@@ -118,7 +118,7 @@ class _Agenda:
         return self._instants[0] if self._instants else None
 
     def take(self, now_ms: int, most: int) -> tuple[int, list[str]]:
-        """Removes up to `most` runs of the earliest time, if due. Returns the time and the runs."""
+        """Removes up to `most` runs with the earliest deadline, if it has passed. Returns both."""
         if not self._instants or self._instants[0] > now_ms:
             return now_ms, []
         at_ms = self._instants[0]

@@ -49,10 +49,10 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     """
     spec = run.template
     found: Applicable = ()
-    # Grants in one log entry share a fencing token, so a scope with a concurrency limit of one gets
-    # only one grant per entry (see `spend`). If this entry has already made such a grant, include
-    # even the scopes that have no limit. The limit of one may have been removed since that grant,
-    # and a second grant in the scope must still be refused.
+    # Runs that a concurrency limit of one keeps apart must get different fencing tokens, but all
+    # grants in one log entry share a token. So such a scope gets only one grant per entry (see
+    # `spend`). `exclusive` is true if this entry has made such a grant. Scopes without a limit are
+    # then checked too, because a later command of the same entry may have removed the limit.
     exclusive = state.alone_index == state.index
     if state.gates or exclusive:
         for counter in state.queue_leases.peek(spec.queue), own.namespace:

@@ -134,7 +134,7 @@ class Due:
         return None
 
     def jobs(self, now_ms: int, limit: int) -> list[Job]:
-        """Returns up to `limit` jobs that are due by `now_ms`, earliest second first."""
+        """Returns up to `limit` jobs that are due by `now_ms`, ordered by due time in seconds."""
         self.next_ms()
         found: dict[str, Job] = {}
         for job in chain.from_iterable(self.walk(now_ms, min(limit, WALK_STEP) or 1)):
@@ -144,7 +144,7 @@ class Due:
         return list(found.values())
 
     def walk(self, now_ms: int, step: int, *, from_ms: int = 0) -> Iterator[list[Job]]:
-        """Yields lists of the jobs that are due by `now_ms`, earliest second first.
+        """Yields lists of the jobs that are due by `now_ms`, ordered by due time in seconds.
 
         The caller may let the state change between lists. A changed job may then be missed until
         the next call, or be yielded twice. A job that is no longer due is not yielded.

@@ -60,7 +60,9 @@ SECTIONS = {
     "relay_dropped": LOCAL,
     "relay_outbox": LOCAL,  # the source shard still sends the events of a namespace that has left
     "relay_received": LOCAL,
-    "released_finished": LOCAL,  # the target shard works out its own eviction order
+    # These two help to choose which finished runs and outputs to delete first when a limit is
+    # reached. The target shard works that out from the runs that it receives.
+    "released_finished": LOCAL,
     "released_outputs": LOCAL,
     "removed_logs": LOCAL,
     "reported": MOVED,

@@ -139,7 +139,7 @@ class Triggers(ServiceBase):
         fields: Sequence[str],
         context: CallContext,
     ) -> job_pb2.TriggerJobsResponse:
-        """Calls `_trigger` and converts the results at once, before a run can be evicted."""
+        """Calls `_trigger` and builds the response at once, while the runs are still stored."""
         response = job_pb2.TriggerJobsResponse()
         self._add_results(
             response.results, await self._trigger(triggers, request_ids, fields, context)

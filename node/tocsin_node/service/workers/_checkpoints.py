@@ -80,7 +80,7 @@ class Checkpoints:
         self._queued.set()
 
     def stop(self) -> None:
-        """Stops writing when the session ends, as the worker's next one may save newer data."""
+        """Stops writing, so that no checkpoint of this session overwrites a later session's."""
         self._stopped = True
 
     async def write(self) -> None:

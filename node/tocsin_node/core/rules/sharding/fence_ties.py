@@ -1,5 +1,8 @@
 """Keeps each fence in one shard, because fencing tokens of different shards cannot be compared.
 
+A fence is a named record of the highest fencing token seen so far. A handler advances it with its
+own token before a write, and is refused if a newer attempt has done so.
+
 With authentication (`auth:` in the cluster file), a namespace may use fences whose names start with
 a prefix granted to it. Namespaces whose prefixes overlap must share a shard. The home shard checks
 this when it grants a prefix or assigns a namespace to a shard. If a prefix is taken from one
