@@ -6,10 +6,12 @@ import pytest
 
 from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, freeze, virtual
 from tocsin.v1 import worker_pb2
+from tocsin_node.core import command as c
 from tocsin_node.core.model import After, Overlap, RunState
 from tocsin_node.core.rules import splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.dispatch import dispatcher, placement
+from tocsin_node.runtime.gathering import REFILL_MS
 from tocsin_node.service.workers import stream
 
 APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
@@ -186,3 +188,31 @@ async def test_assignments_to_many_workers_are_sent_in_slices(monkeypatch):
         await asyncio.sleep(1)
         assert len(counts) == len(node.state.leases) == 100
         assert max(counts) <= 11
+
+
+@pytest.mark.parametrize("waiting", ["a/other", JOB])
+@virtual
+async def test_a_report_is_proposed_with_the_grant_that_refills_its_slot(waiting):
+    """A waiting run of the same job cannot be granted before the report, which must not hang."""
+    async with Node() as node:
+        await node.create(overlap=Overlap.QUEUE_ALL)
+        await node.create("a/other")
+        worker = node.worker(slots=1)
+        await worker.greet()
+        await node.trigger()
+        (item,) = await worker.take()
+        await node.trigger(waiting)
+        await asyncio.sleep(0.1)
+        sent_ms, before = node.replica.clock.now_ms(), len(node.engine.log)
+        successes = {"runs": [item.lease.run], "fencing_tokens": [item.lease.fencing_token]}
+        credit = {"slots": 1, "seen_assign_seq": worker.seen}
+        worker.send(completions={"seq": 1, "successes": successes, "credit": credit})
+        await asyncio.sleep(0.1)
+    stamps, entries, _ = zip(*node.engine.log[before:], strict=True)
+    kinds = [type(command) for commands in entries for command in commands]
+    if waiting == JOB:
+        assert kinds == [c.Complete, c.Grant]
+        assert stamps[-1] <= sent_ms + REFILL_MS
+    else:
+        assert kinds == [c.Grant, c.Complete]
+        assert stamps == (sent_ms, sent_ms)

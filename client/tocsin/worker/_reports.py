@@ -94,13 +94,13 @@ class Reports:
             return math.inf
         if len(self.unsent) >= min(self._slots, self.batch_max):
             return -math.inf
+        if self.frees_slots:
+            held_until = self._held_until if is_running else -math.inf
+            is_behind = len(self._unanswered) >= FEW_IN_FLIGHT
+            return max(held_until, self._sent_time + FEW_BEHIND) if is_behind else held_until
         if is_busy:
             return self._gathering_since + REPORT_BUSY
-        if not self.frees_slots:
-            return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
-        held_until = self._held_until if is_running else -math.inf
-        is_behind = len(self._unanswered) >= FEW_IN_FLIGHT
-        return max(held_until, self._sent_time + FEW_BEHIND) if is_behind else held_until
+        return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
         """Builds the next frame of reports. Returns None if no report still needs sending."""

@@ -22,14 +22,15 @@ class _Request(Generic[_T]):
     name = "request"
 
     def __init__(self, function: Callable[[], _T]) -> None:
-        self._call = functools.partial(contextvars.copy_context().run, function)
+        self._function = function
+        self._variables = contextvars.copy_context()
         self.wake: queue.SimpleQueue[object] = queue.SimpleQueue()
         self.returned: list[_T] = []
         self.error: BaseException = TimeoutError()
 
     def run_sync(self) -> bool:
         try:
-            self.returned.append(self._call())
+            self.returned.append(self._variables.run(self._function))
         except BaseException as error:
             self.error = error
         self.wake.put(None)

@@ -1,0 +1,105 @@
+"""When a worker sends the reports of its attempts."""
+
+import asyncio
+import math
+
+import pytest
+
+from tocsin import Worker
+from tocsin.worker import _reports
+from tocsin.worker._lease import Lease
+from tocsin.worker._reports import FEW_BEHIND, NEXT_END_WITHIN, SHORT_ATTEMPT, Reports
+
+AT_ONCE = -math.inf
+
+
+class Stream:
+    def __init__(self, slots=8):
+        self.unacknowledged = {}
+        self.reports = Reports(self.unacknowledged, slots)
+
+    def end(self, now, took=0.001):
+        key = f"a/b/{len(self.unacknowledged)}", 1
+        end = self.unacknowledged[key] = Lease(key, 1, 30, 60, now - took, now + 30), b""
+        self.reports.add([end], now)
+
+    def due(self, is_running=True, is_busy=False):
+        return self.reports.due(is_busy=is_busy, is_running=is_running)
+
+
+def test_a_short_attempt_waits_for_the_next_only_while_others_run():
+    stream = Stream()
+    stream.end(10)
+    assert stream.due() == 10 + NEXT_END_WITHIN
+    stream.end(10.004)
+    assert stream.due() == 10.004 + NEXT_END_WITHIN
+    assert stream.due(is_running=False) == AT_ONCE
+
+
+def test_the_wait_has_a_limit_however_many_attempts_end():
+    stream = Stream(slots=32)
+    for number in range(13):
+        stream.end(10 + 0.004 * number)
+    assert stream.due() == 10 + SHORT_ATTEMPT
+
+
+def test_a_long_attempt_frees_its_slot_at_once():
+    stream = Stream()
+    stream.end(10)
+    stream.end(10.001, took=2 * SHORT_ATTEMPT)
+    assert stream.due() == stream.due(is_busy=True) == AT_ONCE
+
+
+def test_a_small_worker_pauses_only_when_the_leader_is_behind():
+    stream = Stream()
+    for now in 10, 10.001:
+        stream.end(now, took=1)
+        assert stream.due() == AT_ONCE
+        frame = stream.reports.next_frame(now)
+    stream.end(10.002, took=1)
+    assert stream.due() == 10.001 + FEW_BEHIND
+    stream.reports.answered(frame.seq)
+    assert stream.due() == AT_ONCE
+
+
+def test_a_large_worker_sends_at_intervals():
+    stream = Stream(slots=200)
+    stream.end(10)
+    assert stream.due() == AT_ONCE
+    frame = stream.reports.next_frame(10)
+    stream.end(10.001)
+    assert stream.due() == 10 + _reports.REPORT_BEHIND
+    stream.reports.answered(frame.seq)
+    assert stream.due() == 10 + _reports.REPORT_EVERY
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    monkeypatch.setattr(_reports, "SHORT_ATTEMPT", 3_600)
+    monkeypatch.setattr(_reports, "NEXT_END_WITHIN", 3_600)
+
+
+async def test_slots_are_offered_again_only_with_their_reports(kit, patient):
+    node = await kit.node()
+    worker = Worker([node.address], slots=8)
+    first_ended, go_on = asyncio.Event(), asyncio.Event()
+
+    @worker.handler
+    async def work(ctx):
+        if ctx.run == "a/b/1":
+            first_ended.set()
+        else:
+            await go_on.wait()
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome(reads_groups=True)
+    await stream.credit(8, 0)
+    stream.assign(kit.item("a/b/1", 41), kit.item("a/b/2", 41))
+    await first_ended.wait()
+    stream.assign(kit.item("a/b/3", 42), seq=2)
+    await stream.credit(5, 2)  # the first attempt has ended, but its slot is not offered
+    go_on.set()
+    reports = await stream.frame("completions")
+    assert sorted(reports.successes.runs) == ["a/b/1", "a/b/2", "a/b/3"]
+    assert reports.credit.slots == 8
