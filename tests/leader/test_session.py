@@ -703,8 +703,8 @@ async def test_a_credit_counts_that_comes_with_reports() -> None:
         credit = worker_pb2.Credit(slots=1, seen_assign_seq=worker.seen)
         report = Item(lease=first.lease, result=b"1")
         worker.send(completions=worker_pb2.Completions(seq=1, items=[report], credit=credit))
+        (second,) = await worker.take()  # the report waits for this grant, to share its entry
         await worker.next("completion_acks")
-        (second,) = await worker.take()
         assert second.lease.run != first.lease.run
 
 
