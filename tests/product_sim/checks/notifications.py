@@ -57,11 +57,23 @@ class Notifications(Check):
             return  # another shard learns of its pause later
         assert subscription not in self.history.paused_subscriptions, f"{subscription} is paused"
         assert site.watches(subscription, event.job), f"{subscription} is sent {event}"
-        own = (life for life in self.history.lives if life.name == event.job)
-        linked = {name for life in own for job in life.definitions for name in upstream_of(job)}
+        linked = self._nameable(event.job)
         for job in site.JOBS:
             is_visible = site.watches(subscription, job) or job in linked
             assert is_visible or job not in repr(event), f"{subscription} is sent {event}"
+
+    def _nameable(self, name):
+        """pipelines.md: the search for a cause names the first job of another namespace."""
+        found, left = set(), [name]
+        while left:
+            current = left.pop()
+            own = (life for life in self.history.lives if life.name == current)
+            upstream = {
+                each for life in own for job in life.definitions for each in upstream_of(job)
+            }
+            left += (each for each in upstream - found if site.team_of(each) == site.team_of(name))
+            found |= upstream
+        return found
 
     def awaited(self):
         causes = Counter(cause for each in self._causes.values() for cause in each)
