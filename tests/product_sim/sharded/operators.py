@@ -59,7 +59,7 @@ class Operator:
 
     async def remove(self):
         shard = self._rng.choice(self._shards[1:])
-        for _ in range(2):  # a team's first write may place it there meanwhile
+        for _ in range(1 + len(self._teams)):  # each team's first write may place it there
             if not await self.balance(shard):
                 return
             with contextlib.suppress(FailedPrecondition):
