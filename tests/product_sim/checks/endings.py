@@ -94,9 +94,15 @@ class Cancellations(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._skipped = set()  # parents, which lose the children that they have yet to create
+        self._backfills, self._orphaned = set(), set()  # requests; orphaned if their job is deleted
+
+    def deleted(self, life):
+        self._orphaned.update(each for each in self._backfills if each.name == life.name)
 
     def entry_applied(self):
         for request in self.history.requests:
+            if request.method in ("backfill", "repair"):
+                self._backfills.add(request)
             if request.method == "resume_job" and request.skip:
                 life = self.history.jobs.get(request.name)
                 self._skipped.update(life.unfinished.values() if life else ())
@@ -135,6 +141,8 @@ class Cancellations(Check):
     def _is_backfill_over(self, run, before):
         if run.root.cause != "BACKFILL" or run.is_running:
             return False
+        if run.root.request in self._orphaned:
+            return True  # history.md: deleting a job cancels its backfill
         asked = self.history.asked(run.name, "cancel_backfill")
         return any(request.name == run.root.request.name for request in asked)
 
