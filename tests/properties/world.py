@@ -500,7 +500,9 @@ class World:
             return
         if result.reason is Reason.QUOTA_EXCEEDED:
             assert self.state.schema >= 6, result
-            assert "other jobs run after it" in result.message, result
+            # The backlog is in the job's own namespace, or in that of a job that runs after it.
+            causes = "other jobs run after it", f"a job that runs after {command.name} is in"
+            assert result.message.startswith(causes), result
             return
         assert result.reason in FIRE_REFUSALS, result
         if result.reason is Reason.NOT_DUE:
