@@ -121,9 +121,9 @@ bench: .venv/.installed ## measure a cluster and print the table: ten minutes; F
 bench-peers: .venv/.installed .tools/peers/.installed ## compare with other queues; SIZES='--graphile 100000'
 	$(BIN)/python -m bench.peers $(SIZES)
 
-# Each of these tests says how to play a failing seed again. On two cores without other work the random
-# ones take a quarter of an hour and the drills under forty minutes; on a busy machine, far longer.
-chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 times larger: an hour
+# Each of these tests says how to play a failing seed again. The times are for two cores without other
+# work; on a busy machine, they are far longer.
+chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 times larger: two hours
 ifeq ($(SIM),scheduler)
 # Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
 	$(BIN)/python -m tests.scheduler_sim $(ARGS)
@@ -146,7 +146,7 @@ else ifdef RAFT
 else
 	@mkdir -p build
 # The table comes at the end, whatever the random tests find.
-	@echo 'first random histories and requests: about 40 minutes; random workloads: about 10; then drills: about 40'
+	@echo 'first random histories and requests: about 75 minutes; random workloads: about 10; then drills: about 40'
 	@set -x; failed=; \
 	$(BIN)/python -m tests.sim.membership || failed=1; \
 	$(BIN)/python -m tests.scheduler_sim || failed=1; \
