@@ -70,6 +70,15 @@ async def test_a_connection_is_not_reused_after_a_close_or_an_unread_response(ge
     assert len({*ports, await get("red/a")}) == 4
 
 
+@pytest.mark.parametrize("surplus", [b"cd", b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"])
+async def test_bytes_after_a_response_are_not_taken_for_the_next_one(get, site, surplus):
+    def answer_too_much(request):
+        request.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab" + surplus)
+
+    site.answers = {"/more": answer_too_much}
+    assert await get("red/a", "/more") != await get("red/b")
+
+
 @pytest.mark.parametrize("limit", ["IDLE_S", "AGE_MAX_S", "IDLE_MAX"])
 async def test_connections_are_kept_only_within_the_limits(get, monkeypatch, limit):
     monkeypatch.setattr(_http_connections, limit, 0)

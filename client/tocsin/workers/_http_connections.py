@@ -28,6 +28,18 @@ class Connection:
     handle: socket.socket | None = None
     opened: float = field(default_factory=time.monotonic)
 
+    def is_reusable(self) -> bool:
+        """Whether the last response ended cleanly, with no bytes after it.
+
+        httpcore would read such bytes as the response to the next request. It has no public way
+        to ask for them, so a version with other internals reuses no connection.
+        """
+        try:
+            surplus, _ = self.http._connection._h11_state.trailing_data  # type: ignore[union-attr]
+        except AttributeError:
+            return False
+        return not surplus and self.http.is_available()
+
     def close(self) -> None:
         self.http.close()
         if self.handle is not None:
@@ -55,7 +67,7 @@ class IdleConnections:
     def put(self, key: Hashable, connection: Connection) -> None:
         """Keeps a connection if it can serve another request, and closes it otherwise."""
         now = time.monotonic()
-        if not connection.http.is_available() or now - connection.opened > AGE_MAX_S:
+        if not connection.is_reusable() or now - connection.opened > AGE_MAX_S:
             connection.close()
             return
         with self._lock:
