@@ -1,6 +1,7 @@
 """When a worker sends the reports of its attempts."""
 
 import asyncio
+import collections
 import math
 
 import pytest
@@ -23,8 +24,8 @@ class Stream:
         end = self.unacknowledged[key] = Lease(key, 1, 30, 60, now - took, now + 30), b""
         self.reports.add([end], now)
 
-    def due(self, is_running=True, is_busy=False):
-        return self.reports.due(is_busy=is_busy, is_running=is_running)
+    def due(self, running=1, is_busy=False):
+        return self.reports.due(is_busy=is_busy, running=running)
 
 
 def test_a_short_attempt_waits_for_the_next_only_while_others_run():
@@ -33,7 +34,7 @@ def test_a_short_attempt_waits_for_the_next_only_while_others_run():
     assert stream.due() == 10 + NEXT_END_WITHIN
     stream.end(10.004)
     assert stream.due() == 10.004 + NEXT_END_WITHIN
-    assert stream.due(is_running=False) == AT_ONCE
+    assert stream.due(running=0) == AT_ONCE
 
 
 def test_the_wait_has_a_limit_however_many_attempts_end():
@@ -73,6 +74,23 @@ def test_a_large_worker_sends_at_intervals():
     assert stream.due() == 10 + _reports.REPORT_EVERY
 
 
+@pytest.mark.parametrize(("slots", "enough"), [(200, 12), (2_000, 32)])
+def test_a_large_worker_that_is_half_full_collects_a_few_reports(slots, enough):
+    stream, half = Stream(slots), slots // 2
+    stream.end(10)
+    assert stream.due(running=half) == AT_ONCE
+    stream.reports.answered(stream.reports.next_frame(10).seq)
+    for _ in range(enough - 1):
+        stream.end(10.001)
+    assert stream.due(running=half) == 10 + _reports.FULL_EVERY
+    assert stream.reports.held_slots(half) == enough - 1
+    assert stream.due(running=half - 1) == 10 + _reports.REPORT_EVERY
+    assert stream.reports.held_slots(half - 1) == 0
+    stream.end(10.002)
+    assert stream.due(running=half) == 10 + _reports.REPORT_EVERY
+    assert stream.reports.held_slots(half) == 0
+
+
 @pytest.fixture
 def patient(monkeypatch):
     monkeypatch.setattr(_reports, "SHORT_ATTEMPT", 3_600)
@@ -103,3 +121,35 @@ async def test_slots_are_offered_again_only_with_their_reports(kit, patient):
     reports = await stream.frame("completions")
     assert sorted(reports.successes.runs) == ["a/b/1", "a/b/2", "a/b/3"]
     assert reports.credit.slots == 8
+
+
+async def test_a_large_worker_does_not_offer_single_slots_between_reports(kit, monkeypatch):
+    """Each would cause a grant, whose acknowledgement would offer the next one."""
+    monkeypatch.setattr(_reports, "REPORT_BEHIND", 3_600)
+    node = await kit.node()
+    worker = Worker([node.address], slots=64)
+    may_end, ended = collections.defaultdict(asyncio.Event), asyncio.Queue()
+
+    @worker.handler
+    async def work(ctx):
+        await may_end[ctx.run].wait()
+        ended.put_nowait(ctx.run)
+
+    async def end(number):
+        may_end[f"a/b/{number}"].set()
+        await ended.get()
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome(reads_groups=True)
+    await stream.credit(64, 0)
+    stream.assign(*(kit.item(f"a/b/{number}", 41) for number in range(60)))
+    await stream.credit(4, 1)
+    await end(0)
+    assert (await stream.frame("completions")).credit.slots == 5
+    await end(1)
+    stream.assign(kit.item("a/b/60", 42), seq=2)
+    await stream.credit(4, 2)  # one more slot is taken, and the second free one is not offered
+    monkeypatch.undo()
+    for number in range(61):
+        may_end[f"a/b/{number}"].set()

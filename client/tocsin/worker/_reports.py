@@ -29,6 +29,12 @@ NEXT_END_WITHIN = 0.005  # seconds that the reports of short attempts wait for a
 FEW_IN_FLIGHT = 2
 FEW_BEHIND = 0.02
 
+# A larger worker that is at least half full may end only a few attempts in each REPORT_EVERY. It
+# waits for the reports of one slot in this many, so that only a small share of its slots is empty.
+SLOTS_PER_REPORT = 16
+ENOUGH_REPORTS = 32  # it never waits for more than this many
+FULL_EVERY = 0.05  # seconds after the previous frame at which it stops waiting
+
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # a successful attempt's report is just its result, as bytes
 Ended = tuple[Lease, Report]
@@ -44,14 +50,12 @@ class Reports:
     Attributes:
         uses_groups: whether the leader accepts the compact frame format. It holds successes as
             parallel lists of runs, tokens and results, and can also carry the number of free slots.
-        frees_slots: whether a slot is offered again only when its attempt's report is sent. The
-            leader then commits the report and the next grant in one log entry.
     """
 
     def __init__(self, unacknowledged: Mapping[Key, Ended], slots: int) -> None:
         self.unsent = deque(unacknowledged.values())
         self.uses_groups = False
-        self.frees_slots = slots <= FEW_SLOTS
+        self._is_small = slots <= FEW_SLOTS
         self.batch_max = BATCH_DEFAULT
         self._slots = slots
         self._unacknowledged = unacknowledged
@@ -69,7 +73,7 @@ class Reports:
         if not self.unsent:
             self._gathering_since = now
         self.unsent.extend(ends)
-        if self.frees_slots and all(now - lease.received < SHORT_ATTEMPT for lease, _ in ends):
+        if self._is_small and all(now - lease.received < SHORT_ATTEMPT for lease, _ in ends):
             self._held_until = min(now + NEXT_END_WITHIN, self._gathering_since + SHORT_ATTEMPT)
         else:
             self._held_until = -math.inf
@@ -78,7 +82,21 @@ class Reports:
         """Marks frame number `seq` as answered by the leader, and returns the reports it held."""
         return self._unanswered.pop(seq, ())
 
-    def due(self, *, is_busy: bool, is_running: bool) -> float:
+    def held_slots(self, running: int) -> int:
+        """Counts the free slots that are offered again only with the next frame of reports.
+
+        The leader then commits those reports and the grants that refill the slots in one log entry.
+
+        Args:
+            running: how many other attempts are running.
+        """
+        count = len(self.unsent)
+        if self._is_small:
+            return count
+        enough = min(self._slots // SLOTS_PER_REPORT, ENOUGH_REPORTS)
+        return count if count < enough and running * 2 >= self._slots else 0
+
+    def due(self, *, is_busy: bool, running: int) -> float:
         """Returns when the next frame of reports is due.
 
         Reports are held briefly so that they share a frame. They are due at once if they fill a
@@ -87,20 +105,22 @@ class Reports:
 
         Args:
             is_busy: runs are waiting for their handlers to be called.
-            is_running: other attempts are running. They may end soon, because attempts that started
-                together often end together.
+            running: how many other attempts are running. They may end soon, because attempts that
+                started together often end together.
         """
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
         if len(self.unsent) >= min(self._slots, self.batch_max):
             return -math.inf
-        if self.frees_slots:
-            held_until = self._held_until if is_running else -math.inf
+        if self._is_small:
+            held_until = self._held_until if running else -math.inf
             is_behind = len(self._unanswered) >= FEW_IN_FLIGHT
             return max(held_until, self._sent_time + FEW_BEHIND) if is_behind else held_until
         if is_busy:
             return self._gathering_since + REPORT_BUSY
-        return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
+        if self._unanswered:
+            return self._sent_time + REPORT_BEHIND
+        return self._sent_time + (FULL_EVERY if self.held_slots(running) else REPORT_EVERY)
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
         """Builds the next frame of reports. Returns None if no report still needs sending."""

@@ -661,8 +661,11 @@ class Session:
 
     def _reports_due(self) -> float:
         is_busy = self._worker.start_window.is_limiting and self.count_unbegun() > 0
-        is_running = bool(self._running or self._unconfirmed)
-        return self._reports.due(is_busy=is_busy, is_running=is_running)
+        return self._reports.due(is_busy=is_busy, running=self._count_running())
+
+    def _count_running(self) -> int:
+        """Counts the attempts that are running, or that will once their leases are confirmed."""
+        return len(self._running) + len(self._unconfirmed)
 
     # Checkpoints
 
@@ -706,7 +709,7 @@ class Session:
                 return float("-inf")  # withdraw at once the slots that went to another shard
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
                 return self._credit_sent + COALESCE_LITTLE
-        if self._reports.unsent and self._reports.frees_slots:
+        if self._reports.held_slots(self._count_running()):
             return float("inf")  # the frame with the reports will carry the credit
         return self._credit_sent + COALESCE
 
@@ -723,8 +726,7 @@ class Session:
         report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
         if self._worker.sharing is not None:
             return max(0, min(self.share.credit, hello_room, report_room)), self._assign_seq
-        if self._reports.frees_slots:
-            taken += len(self._reports.unsent)
+        taken += self._reports.held_slots(self._count_running())
         free = max(0, min(self._identity.slots - taken, hello_room, report_room))
         unbegun = self.count_unbegun() + len(self._waiting) + len(self._unconfirmed)
         return self._worker.start_window.free(free, unbegun), self._assign_seq
