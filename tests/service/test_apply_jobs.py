@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import time
 from typing import Any
@@ -11,7 +10,7 @@ import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
-from tests.support.api import DEADLINE_S, ServerCluster, Stubs, create, job, refusal, rid
+from tests.support.api import ServerCluster, Stubs, create, job, refusal, rid
 from tocsin.v1 import job_pb2
 from tocsin_node.core.command import ApplyJobs, CreateJobs
 from tocsin_node.leader.zones import ZoneKeeper
@@ -133,9 +132,6 @@ async def test_before_every_member_understands_it_the_new_form_is_not_used(
 
     monkeypatch.setattr(Replica, "execute", note)
     stubs = three.stubs[leader.node.id]
-    async with asyncio.timeout(DEADLINE_S):
-        while leader.group.replica.state.schema < CreateJobs.schema:
-            await asyncio.sleep(0.02)
     assert said(await apply(stubs, [job("a"), job("b")])) == ["created"] * 2
     assert CreateJobs in proposed
     assert ApplyJobs not in proposed

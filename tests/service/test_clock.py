@@ -41,7 +41,7 @@ async def running_with(parsed: Config, offsets_ms: dict[str, int]) -> AsyncItera
             server = cluster.servers[node_id] = make(node_id)
             await server.start()
             cluster.stubs[node_id] = Stubs(server.node.api_address)
-        await until(lambda: any(cluster.serving()))
+        await cluster.upgraded()
         yield cluster
     finally:
         await cluster.stop()

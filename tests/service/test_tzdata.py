@@ -68,9 +68,8 @@ async def running(parsed: Config, zones: ZoneDatabase) -> AsyncIterator[ServerCl
     try:
         for node_id in parsed.node_ids:
             await start(cluster, node_id, zones)
-        leader = await cluster.leader()
-        # From then on the rules of zones are kept.
-        await until(lambda: cluster.servers[leader].group.replica.state.schema >= 2)
+        await cluster.leader()
+        await cluster.upgraded()
         yield cluster
     finally:
         await cluster.stop()

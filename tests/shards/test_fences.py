@@ -3,7 +3,6 @@
 import pytest
 
 from tests.shards.test_ties import advance, grant, tied
-from tests.support.api import until
 from tests.support.shard_machines import Machines
 from tests.support.shards import sharded
 from tocsin import FailedPrecondition, Job
@@ -32,8 +31,6 @@ async def move(client, namespace, to, **options):
 async def test_a_balance_leaves_the_users_of_home_s_fences_and_a_move_names_the_fence(tmp_path):
     users = {"billing": "s3/reports", "sales": "s3/reports", "ads": "db", "web": "S3:/logs"}
     async with sharded(tmp_path, 1) as cluster, cluster.client() as client:
-        home = await cluster.state()
-        await until(lambda: home.schema == c.SCHEMA)
         for namespace, resource in {**users, "free": "free/db"}.items():
             await use(cluster, client, namespace, resource)
         await cluster.add_shard()

@@ -113,8 +113,7 @@ async def test_the_number_of_placements_is_bounded(cluster, monkeypatch):
 
 async def test_a_caller_without_the_role_places_and_learns_nothing(tmp_path):
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
-        home, other = await cluster.state(), await cluster.state(1)
-        await until(lambda: home.access.enabled)
+        other = await cluster.state(1)
         policies = [NamespacePolicy(team, [team]) for team in ("red", "blue", "green")]
         await admin.apply_access(AccessPolicy(namespaces=policies))
         issued = await admin.create_token("red", ["editor:red"])

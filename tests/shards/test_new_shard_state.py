@@ -99,8 +99,6 @@ async def test_an_update_corrects_a_job_that_arrived_with_older_rules(
 async def test_a_run_on_a_new_shard_has_a_child_for_a_host_that_is_down(tmp_path, monkeypatch):
     monkeypatch.setattr(hosts, "GRACE_MS", 50)
     async with sharded(tmp_path, 1) as cluster, cluster.client() as client:
-        home = await cluster.state()
-        await until(lambda: home.schema == c.SCHEMA)
         await cluster.execute(0, c.JoinHost("web2", ("web",), "", ()))
         await cluster.add_shard()
         await cluster.place("new", 1)

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 
-from tests.support.api import until
 from tests.support.shards import sharded
 from tests.support.spanning import fill, job, move, names, user
-from tocsin_node.core.command import SCHEMA, JoinHost
+from tocsin_node.core.command import JoinHost
 
 
 async def cancelled_runs(caller, namespaces):
@@ -87,8 +86,7 @@ async def test_followers_pass_on_the_repeat_of_a_batch_from_before_the_first_sha
 
 async def test_a_repeated_removal_leaves_a_host_that_has_joined_again(tmp_path):
     async with sharded(tmp_path, 1) as cluster:
-        caller, home = user(cluster), await cluster.state()
-        await until(lambda: home.schema == SCHEMA)
+        caller = user(cluster)
         joining = JoinHost("web1", ("web",), "", ())
         await cluster.execute(0, joining)
         await caller.call("RemoveHost", name="web1", request_id="remove")

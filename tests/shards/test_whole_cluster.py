@@ -46,7 +46,6 @@ async def test_status_has_the_totals_and_alarms_of_all_shards(tmp_path):
 async def test_a_probe_reports_the_schema_of_the_shard_that_is_furthest_behind(tmp_path):
     async with sharded(tmp_path) as cluster, cluster.client() as client:
         states = [await cluster.state(shard) for shard in (0, 1)]
-        await until(lambda: all(state.schema == SCHEMA for state in states))
         states[1].schema = 6
         found = await client.node_diagnostics(next(iter(client.nodes)), probe=True)
         assert (found.schema, found.supported_schema) == (6, SCHEMA)

@@ -148,7 +148,6 @@ class Teams:
 async def secured(settings):
     async with running(settings) as cluster, AsyncClient(credentials=cluster.admin_file) as admin:
         found = Teams(cluster, admin, await cluster.leader())
-        await until(lambda: found.server.group.replica.state.access.enabled)
         for team in ("red", "blue"):
             await found.policy(team, [team])
         try:

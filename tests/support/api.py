@@ -27,6 +27,7 @@ from tocsin.v1 import (
     worker_pb2_grpc,
 )
 from tocsin_node.config import Config, parse
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.security.provision import ADMIN_FILE, secure_in_place
 from tocsin_node.server import Server
 
@@ -135,7 +136,20 @@ class ServerCluster:
             await server.start()
             self.servers[node_id] = server
             self.stubs[node_id] = self.connect(node_id)
-        await until(lambda: any(self.serving()))
+        await self.upgraded()
+
+    async def upgraded(self) -> None:
+        """Waits until a node serves with the newest schema and, if configured, authentication.
+
+        A new leader serves just before it enables them. Clients retry a request that arrives in
+        between, but the raw calls of tests do not.
+        """
+
+        def ready(node_id: str) -> bool:
+            state = self.servers[node_id].group.replica.state
+            return state.schema == SCHEMA and (self.config.auth is None or state.access.enabled)
+
+        await until(lambda: any(map(ready, self.serving())))
 
     async def stop(self) -> None:
         for stubs in self.stubs.values():

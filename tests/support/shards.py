@@ -50,8 +50,6 @@ class Sharded:
         return AsyncClient(list(self.shards[shard].config.api_addresses().values()), **options)
 
     async def add_shard(self):
-        home = await self.leader()
-        await until(lambda: home.group.replica.state.schema >= AddShard.schema)
         shard = max(self.shards) + 1
         offset = free_offset(at for node in self.config.nodes for at in node.advertised.values())
         await self.execute(0, AddShard(shard, offset))

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.api import config, create, running, until
+from tests.support.api import config, create, running
 from tocsin._tracing.propagation import validated
 from tocsin.v1 import job_pb2
 
@@ -42,7 +42,6 @@ def test_later_versions_and_optional_spaces_are_normalized():
 async def test_trace_context_never_fails_a_trigger(tmp_path):
     async with running(config(tmp_path)) as cluster:
         state = cluster.servers["n1"].group.replica.state
-        await until(lambda: state.schema >= 5)
         await create(cluster.stubs["n1"], "job")
 
         async def stored(request_id, parent):

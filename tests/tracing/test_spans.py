@@ -61,7 +61,6 @@ class Setup:
 @pytest.fixture
 async def world(tmp_path):
     async with api.running(api.config(tmp_path)) as cluster:
-        await api.until(lambda: cluster.servers["n1"].group.replica.state.schema >= 5)
         address = cluster.stubs["n1"].address
         async with AsyncClient(address) as client:
             setup = Setup(address, client)
