@@ -12,7 +12,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from tests.support.raft import DEADLINE_S, Member
+from tests.support.raft import DEADLINE_S, Member, until
 from tocsin_node.raft import _snapshots
 from tocsin_node.raft._snapshots import BEHIND_MAX, WINDOW_BYTES
 from tocsin_node.raft.engine import (
@@ -130,6 +130,13 @@ async def write(member: Any, numbers: range, size: int = 100) -> None:
         await member.engine.propose(f"k{number}={'x' * size}{number}".encode())
 
 
+async def write_with_every_snapshot(member: Any, numbers: range) -> None:
+    """Lets each snapshot finish before the next write, so that none is skipped."""
+    for number in numbers:
+        await write(member, range(number, number + 1))
+        await until(lambda: not member.engine._snapshots._busy)
+
+
 async def write_past_snapshot(member: Any, at: int, numbers: range, size: int = 100) -> int:
     """Writes at least these, and on until there is a snapshot of a later entry than `at`.
 
@@ -159,17 +166,9 @@ async def test_a_restart_reads_the_snapshot_and_replays_what_follows(new_cluster
     cluster = new_cluster(1, **SMALL)
     await cluster.start()
     leader = await cluster.leader()
-    await write(leader, range(205))
-    # The last one of these writes, and nothing after it: a snapshot that is still on its way would
-    # be there after the restart.
-    await cluster.until(
-        lambda: (
-            len(snapshots(leader)) == 2
-            and snapshots(leader)[0] > 200
-            and not leader.engine._snapshots._busy
-        )
-    )
+    await write_with_every_snapshot(leader, range(205))
     newest, older = snapshots(leader)
+    assert newest > 200
     assert leader.engine._journal.first_index == older
     await cluster.until(lambda: segments(cluster, "n1")[0] > f"{1:016d}.seg")
     values, last = leader.values, leader.engine.last_index
@@ -216,8 +215,7 @@ async def test_a_damaged_snapshot_costs_only_a_longer_replay(new_cluster, caplog
     cluster = new_cluster(1, **SMALL)
     await cluster.start()
     leader = await cluster.leader()
-    await write(leader, range(100))
-    await cluster.until(lambda: len(snapshots(leader)) == 2 and not leader.engine._snapshots._busy)
+    await write_with_every_snapshot(leader, range(100))
     newest, older = leader.engine._snapshots._kept
     await cluster.stop()
     damaged = bytearray(newest.path.read_bytes())
@@ -244,8 +242,7 @@ async def test_a_snapshot_that_another_release_wrote_refuses_the_start(new_clust
     cluster = new_cluster(1, **SMALL)
     await cluster.start()
     leader = await cluster.leader()
-    await write(leader, range(100))
-    await cluster.until(lambda: snapshots(leader) and not leader.engine._snapshots._busy)
+    await write_with_every_snapshot(leader, range(100))
     await cluster.stop()
 
     def refuse(member, chunks):
@@ -359,8 +356,8 @@ async def test_a_new_cluster_may_start_at_any_index(new_cluster):
     leader = await cluster.leader()
     index, _ = await leader.engine.propose(b"k=v")
     assert start < index < start + 20
-    await write(leader, range(100))
-    await cluster.until(lambda: len(snapshots(leader)) == 2)
+    await write_with_every_snapshot(leader, range(100))
+    assert len(snapshots(leader)) == 2
     await cluster.until(lambda: all(m.values == leader.values for m in cluster.members.values()))
     values = leader.values
     await cluster.stop()
