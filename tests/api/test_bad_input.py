@@ -32,6 +32,7 @@ from grpc_status import rpc_status
 
 from tests.api import hostile
 from tests.api.hostile import Maker, Sent
+from tests.support.access import User
 from tests.support.api import DEADLINE_S, ServerCluster, config, refusal, running, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, fence_pb2, job_pb2, queue_pb2, worker_pb2
 from tocsin_node.core import command as commands
@@ -380,6 +381,23 @@ async def test_what_is_refused_at_once_does_not_enter_the_log(
     service, _, name = method.partition("/")
     call = trial.channel.unary_unary(f"/tocsin.v1.{service}Service/{name}")
     assert (await refusal(call(request_.SerializeToString()))).reason == reason
+    assert trial.seen.written == []
+
+
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [
+        ("EndSessions", {"who": "somebody"}),
+        ("PauseJob", {"name": "a/job"}),
+        ("MoveRuns", {"name": "a/job"}),
+        ("CancelRuns", {"names": ["a/job/manual-a"]}),
+    ],
+)
+async def test_a_reused_request_id_does_not_enter_the_log(trial, method, fields):
+    user = User(trial.channel)
+    await user.call("CreateJob", job={"name": "a/job", "handler": "h"}, request_id="used")
+    trial.seen.clear()
+    assert (await user.error(method, request_id="used", **fields)).reason == "REQUEST_ID_REUSED"
     assert trial.seen.written == []
 
 

@@ -218,14 +218,12 @@ def refusal(state: State, command: Command) -> Rejected | None:
     """
     if state.sharding.shards and (refused := _shard_refusal(state, command)) is not None:
         return refused
-    check = _CHECKS.get(type(command))
-    if check is None:
-        return None
     if (key := getattr(command, "request", None)) is not None:
         known = checks.known_request(state, key, {}, getattr(command, "name", ""))
         if known is not None:
             return known if isinstance(known, Rejected) else None
-    return check(state, command)
+    check = _CHECKS.get(type(command))
+    return check(state, command) if check is not None else None
 
 
 def _shard_refusal(state: State, command: Command) -> Rejected | None:
@@ -403,9 +401,6 @@ _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
     DeleteCalendar: calendars.delete_refusal,
     AdvanceFence: fences.refusal,
     RemoveHost: hosts.cannot_remove,
-    CancelRuns: lambda state, command: None,  # only its request id is checked
-    RetryRuns: lambda state, command: None,
-    SweepRuns: lambda state, command: None,
 }
 
 _GROUP_HANDLERS: dict[type[Group], Callable[[State, Any], list[Result]]] = {
