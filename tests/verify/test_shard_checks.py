@@ -8,7 +8,7 @@ from tests.verify.toy import Bug, Toy
 from tocsin.types import AttemptOutcome
 from tocsin_node.verify import shard_scenarios
 from tocsin_node.verify.checker import log_goes_on, replicas_agree
-from tocsin_node.verify.history import Answer, Bounds, Execution, History, Operation, Write
+from tocsin_node.verify.history import Answer, Bounds, Execution, Fault, History, Operation, Write
 
 UNTIMED = Bounds(done_ms=600_000)
 
@@ -21,6 +21,21 @@ def test_a_target_may_refuse_a_superseded_attempt_but_no_current_one() -> None:
         refused = Write(run.job, run.name, attempt.fencing_token, accepted=False)
         found = shard_scenarios.current_attempts_refused(replace(history, writes=[refused]))
         assert len(list(found)) == problems
+
+
+def test_only_a_frozen_shard_may_answer_overloaded():
+    def problems(job, start_ms, reason="OVERLOADED"):
+        call = Operation("client", "pause", job, None, start_ms, 300, Answer.REFUSED, reason)
+        freeze = Fault("shard frozen", "shard 1", 100, 200)
+        history = History(0, UNTIMED, operations=[call], faults=[freeze])
+        return list(shard_scenarios.unexpected_refusals(history, {"red": 0, "green": 1}))
+
+    assert problems("green/a", 150) == []
+    assert problems("green/a", 201) == ["pause of green/a was refused: OVERLOADED"]
+    assert problems("green/a", 150, "PERMISSION_DENIED")
+    assert problems("red/a", 150) == [
+        "pause of red/a was refused while shard 1 was frozen: OVERLOADED"
+    ]
 
 
 def test_log_indexes_must_rise_within_a_namespace_but_not_across_shards() -> None:
