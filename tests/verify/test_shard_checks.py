@@ -23,19 +23,18 @@ def test_a_target_may_refuse_a_superseded_attempt_but_no_current_one() -> None:
         assert len(list(found)) == problems
 
 
-def test_only_a_frozen_shard_may_answer_overloaded():
-    def problems(job, start_ms, reason="OVERLOADED"):
-        call = Operation("client", "pause", job, None, start_ms, 300, Answer.REFUSED, reason)
+def test_a_refused_call_is_reported_with_the_fault_that_it_met():
+    def problems(start_ms, reason="OVERLOADED"):
+        call = Operation("client", "pause", "a/b", None, start_ms, 300, Answer.REFUSED, reason)
         freeze = Fault("shard frozen", "shard 1", 100, 200)
         history = History(0, UNTIMED, operations=[call], faults=[freeze])
-        return list(shard_scenarios.unexpected_refusals(history, {"red": 0, "green": 1}))
+        return list(shard_scenarios.unexpected_refusals(history))
 
-    assert problems("green/a", 150) == []
-    assert problems("green/a", 201) == ["pause of green/a was refused: OVERLOADED"]
-    assert problems("green/a", 150, "PERMISSION_DENIED")
-    assert problems("red/a", 150) == [
-        "pause of red/a was refused while shard 1 was frozen: OVERLOADED"
+    assert problems(150) == [
+        "pause of a/b was refused: OVERLOADED; it began 50 ms into shard frozen (shard 1)"
     ]
+    assert problems(201) == ["pause of a/b was refused: OVERLOADED"]
+    assert problems(150, "JOB_NOT_FOUND") == []
 
 
 def test_log_indexes_must_rise_within_a_namespace_but_not_across_shards() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import pairwise
 
@@ -189,21 +189,20 @@ async def grow_and_move(drill: Drill) -> None:
 def nobody_notices(drill: Drill, history: History) -> Iterator[str]:
     """Checks that no worker died, no call failed unexpectedly, and no valid attempt was fenced."""
     yield from (f"{each.target} ended" for each in history.faults if each.kind == "worker died")
-    assert isinstance(drill, ShardDrill)
-    yield from unexpected_refusals(history, drill.owners)
+    yield from unexpected_refusals(history)
     yield from current_attempts_refused(history)
 
 
-def unexpected_refusals(history: History, owners: Mapping[str, int]) -> Iterator[str]:
-    """A shard that has just thawed may answer OVERLOADED to a call that waited for it."""
-    freezes = [each for each in history.faults if each.kind == "shard frozen"]
+def unexpected_refusals(history: History) -> Iterator[str]:
+    """Describes each refused call, with the faults that were in effect when it began."""
     for op in history.operations:
-        if op.answer is not Answer.REFUSED or op.reason in ("JOB_NOT_FOUND", "JOB_EXISTS"):
-            continue
-        frozen = [each.target for each in freezes if each.start_ms <= op.start_ms <= each.end_ms]
-        if op.reason != "OVERLOADED" or f"shard {owners[namespace_of(op.job)]}" not in frozen:
-            during = "".join(f" while {each} was frozen" for each in frozen)
-            yield f"{op.verb} of {op.job} was refused{during}: {op.reason}"
+        if op.answer is Answer.REFUSED and op.reason not in ("JOB_NOT_FOUND", "JOB_EXISTS"):
+            during = "".join(
+                f"; it began {op.start_ms - fault.start_ms} ms into {fault.kind} ({fault.target})"
+                for fault in history.faults
+                if fault.start_ms <= op.start_ms <= fault.end_ms
+            )
+            yield f"{op.verb} of {op.job} was refused: {op.reason}{during}"
 
 
 def current_attempts_refused(history: History) -> Iterator[str]:
