@@ -30,7 +30,7 @@ def _traces(package, seeds, hash_seed):
 
 @pytest.mark.parametrize("package", ["scheduler_sim", "product_sim"])
 def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds(package):
-    seeds = range(10)
+    seeds = [*range(10), 134, 283]  # in the last two, several runs wait for the same need
     first = _traces(package, seeds, "1")
     assert any(" starts " in line for line in first)
     assert _traces(package, reversed(seeds), "2") == first

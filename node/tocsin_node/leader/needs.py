@@ -48,7 +48,7 @@ class Needs(LeaderLoop):
         self._to_check: dict[str, None] = {}  # runs whose needs must be checked
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
         # Names of waiting runs, by upstream job and then by what they need from it.
-        self._groups: dict[str, dict[Question, set[str]]] = {}
+        self._groups: dict[str, dict[Question, dict[str, None]]] = {}
         # For each run whose needs are not met: when its wait times out, and which needs are unmet.
         self._parked: dict[str, tuple[int, list[Question]]] = {}
         self._timeouts: list[tuple[int, str]] = []  # heap of (time, run); some may be outdated
@@ -138,7 +138,7 @@ class Needs(LeaderLoop):
             for question, runs in list(self._groups.get(name, {}).items()):
                 answer = judge.answer(question)
                 if not answer.gaps or answer.is_final_failure:
-                    self._to_check.update(dict.fromkeys(runs))
+                    self._to_check.update(runs)
                 yield
 
     def _follow_timeouts(self) -> Iterator[None]:
@@ -180,13 +180,13 @@ class Needs(LeaderLoop):
         self._parked[name] = timeout_ms, questions
         heapq.heappush(self._timeouts, (timeout_ms, name))
         for question in questions:
-            self._groups.setdefault(question.need.job, {}).setdefault(question, set()).add(name)
+            self._groups.setdefault(question.need.job, {}).setdefault(question, {})[name] = None
 
     def _unpark(self, name: str) -> None:
         _, questions = self._parked.pop(name, (0, []))
         for question in questions:
             groups = self._groups[question.need.job]
-            groups[question].discard(name)
+            groups[question].pop(name, None)
             if not groups[question]:
                 del groups[question]
             if not groups:
