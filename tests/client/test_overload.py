@@ -232,3 +232,21 @@ async def test_a_wait_does_not_report_a_stale_state_as_current(kit, monkeypatch)
     async with tocsin.AsyncClient([node.address]) as client:
         with pytest.raises(tocsin.WaitTimeout, match=r"no current state.*last seen PENDING"):
             await client.wait_for_runs([PENDING], timeout=0.3)
+
+
+async def test_a_call_that_an_outage_left_no_time_does_not_blame_overload(kit):
+    node = await kit.node()
+
+    async def answer(request, context):
+        if len(node.calls) == 1:
+            await asyncio.sleep(2.05)  # over half of the call's time
+            await kit.refuse(context, grpc.StatusCode.UNAVAILABLE, "SHARD_UNAVAILABLE")
+        exhausted = grpc.StatusCode.RESOURCE_EXHAUSTED
+        await kit.refuse(context, exhausted, "OVERLOADED", retry_after=2, expired="true")
+
+    node.answer = answer
+    async with tocsin.AsyncClient([node.address], timeout=4) as client:
+        with pytest.raises(tocsin.Unavailable) as raised:
+            await client.create_job(tocsin.Job(name="report", handler="h"))
+    assert raised.value.reason == "SHARD_UNAVAILABLE"
+    assert not raised.value.may_have_taken_effect

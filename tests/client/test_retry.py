@@ -190,6 +190,36 @@ def test_an_overloaded_cluster_does_not_hide_that_an_earlier_try_may_have_been_d
     assert type(read) is errors.Overloaded
 
 
+EXPIRED = _failure("RESOURCE_EXHAUSTED", "OVERLOADED", metadata={"expired": "true"})
+QUEUE_FULL = _failure("RESOURCE_EXHAUSTED", "OVERLOADED")
+NO_LEADER = _failure(reason="NO_LEADER")
+REDIRECT = _failure(reason="NOT_LEADER", metadata={"leader_id": "n2"})
+
+
+@pytest.mark.parametrize(
+    ("earlier", "last", "is_short", "kind"),
+    [
+        ([NO_LEADER], EXPIRED, True, errors.NoLeader),
+        ([NO_LEADER, REDIRECT], EXPIRED, True, errors.NoLeader),
+        ([_failure(reason="SHARD_UNAVAILABLE")], EXPIRED, True, errors.Unavailable),
+        ([NO_LEADER], EXPIRED, False, errors.Overloaded),
+        ([NO_LEADER], QUEUE_FULL, True, errors.Overloaded),
+        ([QUEUE_FULL, NO_LEADER], EXPIRED, True, errors.Overloaded),
+        ([REDIRECT], EXPIRED, True, errors.Overloaded),
+        ([], EXPIRED, True, errors.Overloaded),
+    ],
+)
+def test_only_a_short_try_that_expires_after_an_outage_is_no_sign_of_overload(
+    earlier, last, is_short, kind
+):
+    retry = Retry()
+    for failure in earlier:
+        retry.next(failure)
+    assert retry.next(last, is_short=is_short) is not None
+    error = _retry.out_of_time(retry.failures, what="PauseJob", timeout=5, request_id="id")
+    assert (type(error), error.may_have_taken_effect) == (kind, False)
+
+
 def test_request_ids_are_well_formed_and_never_the_same() -> None:
     ids = {_retry.new_request_id() for _ in range(1000)}
     assert len(ids) == 1000

@@ -22,6 +22,7 @@ from tocsin_node.raft.engine import (
     OperationTooLarge,
     OutcomeUnknown,
     Overloaded,
+    ProposalExpired,
     RaftOptions,
     Role,
     UnsupportedCore,
@@ -261,7 +262,7 @@ async def test_a_proposal_has_its_own_deadline(new_cluster):
     last = leader.engine.last_index
     await cluster.until(lambda: leader.engine.last_index > last)
     queued = asyncio.create_task(leader.engine.propose(b"b=1", timeout=0.2))
-    with pytest.raises(Overloaded):
+    with pytest.raises(ProposalExpired):
         await queued
     with pytest.raises(OutcomeUnknown):
         await logged

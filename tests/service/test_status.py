@@ -21,6 +21,7 @@ from tocsin_node.raft.engine import (
     OperationTooLarge,
     OutcomeUnknown,
     Overloaded,
+    ProposalExpired,
 )
 from tocsin_node.replica import Refused
 from tocsin_node.schedule import errors
@@ -117,3 +118,9 @@ async def test_abort_ends_the_call_with_code_message_and_details() -> None:
     assert (code, message) == (grpc.StatusCode.NOT_FOUND, "no job a/b")
     assert trailing[0] == ("k", "v")
     assert trailing[1] == (DETAILS_KEY, status.to_status(refusal).SerializeToString())
+
+
+def test_an_expired_proposal_can_be_told_from_a_full_queue():
+    expired, full = (status.refusal_of(kind("x")) for kind in (ProposalExpired, Overloaded))
+    assert (expired.reason, expired.detail) == ("OVERLOADED", {"expired": "true"})
+    assert (full.reason, full.detail) == ("OVERLOADED", {})

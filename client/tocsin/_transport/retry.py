@@ -118,9 +118,15 @@ class Retry:
         self._redials = 0
         self._backoffs = 0
 
-    def next(self, failure: Failure) -> Again | None:
-        """Decides how to retry after a failure. None means that the failure is final."""
-        self.failures.append(failure)
+    def next(self, failure: Failure, *, is_short: bool = False) -> Again | None:
+        """Decides how to retry after a failure. None means that the failure is final.
+
+        Args:
+            is_short: the try had only a small rest of the call's time. If an outage took that time,
+                and the try expired in a node's queue, the call's error names the outage.
+        """
+        if not (is_short and "expired" in failure.metadata and self._met_only_an_outage()):
+            self.failures.append(failure)
         if failure.superseded:
             return Again(0.0, elsewhere=False)
         if failure.reason == "OVERLOADED":
@@ -140,6 +146,10 @@ class Retry:
         self.failures.clear()
         self._redials = 0
         self._backoffs = 0
+
+    def _met_only_an_outage(self) -> bool:
+        reasons = {failure.reason for failure in self.failures if not _names_leader(failure)}
+        return bool(reasons) and "OVERLOADED" not in reasons
 
     def _backoff(self) -> float:
         """Exponential back-off, with jitter between half and all of the current limit."""

@@ -17,7 +17,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from tocsin_node.raft.errors import OperationTooLarge, OutcomeUnknown, Overloaded, RaftError
+from tocsin_node.raft.errors import (
+    OperationTooLarge,
+    OutcomeUnknown,
+    Overloaded,
+    ProposalExpired,
+    RaftError,
+)
 from tocsin_node.raft.options import RaftOptions
 
 # After a batch with several operations, the next batch waits up to this long to collect more.
@@ -63,7 +69,7 @@ class Proposal(msgspec.Struct, eq=False):
         if self.logged:
             error: RaftError = OutcomeUnknown(f"appended, but not committed within {timeout:g} s")
         else:
-            error = Overloaded(f"still queued after {timeout:g} s; nothing was written")
+            error = ProposalExpired(f"still queued after {timeout:g} s; nothing was written")
         self.future.set_exception(error)
 
 

@@ -2,7 +2,8 @@
 
 RaftError
   NotLeader            this node is not the serving leader; nothing entered the log
-  Overloaded           queue full, or timed out in the queue; nothing entered the log
+  Overloaded           the queue is full; nothing entered the log
+    ProposalExpired    timed out in the queue; nothing entered the log
   DiskFull             the disk is down to its reserve; nothing entered the log
   OperationTooLarge    refused before queueing; nothing entered the log
   OutcomeUnknown       the entry is in this node's log and may yet commit or vanish
@@ -49,6 +50,10 @@ class NotLeader(RaftError):
 
 class Overloaded(RaftError):
     """The proposal queue is full, or a proposal timed out in it. Nothing entered the log."""
+
+
+class ProposalExpired(Overloaded):
+    """A proposal timed out in the queue. With a short timeout, that needs no overload."""
 
 
 class DiskFull(RaftError):

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator
 
 from google.protobuf.message import Message
 
-from tocsin_node.admission import RequestError
 from tocsin_node.core import shares
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.turns import Turns
@@ -23,6 +22,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import UnaryHandler
+from tocsin_node.service.status import expired
 
 RUNNING_MAX = 256
 RUNNING_EACH_MAX = 64  # most calls of one principal that are handled at once
@@ -87,5 +87,4 @@ class CallQueue:
             async with asyncio.timeout(left_s - min(MARGIN_S, left_s / 4)):
                 await self._turns.acquire(taker)
         except TimeoutError:
-            message = "request not applied: its deadline came while it waited behind other calls"
-            raise RequestError("OVERLOADED", message) from None
+            raise expired("its deadline came while it waited behind other calls") from None

@@ -93,7 +93,7 @@ class Router:
     def admit(self, context: CallContext) -> None:
         """Raises RequestError if the call's metadata alone is reason to reject it."""
         if (left_s := context.time_remaining()) is not None and left_s <= 0:
-            raise RequestError("OVERLOADED", "request not applied: it arrived after its deadline")
+            raise status.expired("it arrived after its deadline")
         if self._cluster_id and context.cluster_id not in (None, self._cluster_id):
             raise RequestError(
                 "CLUSTER_ID_MISMATCH",

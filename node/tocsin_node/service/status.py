@@ -26,6 +26,7 @@ from tocsin_node.raft.engine import (
     OperationTooLarge,
     OutcomeUnknown,
     Overloaded,
+    ProposalExpired,
     SnapshotFailed,
     TransferFailed,
     TransferReason,
@@ -211,6 +212,11 @@ _TRANSFER_REASONS: Mapping[TransferReason, str] = {
 }
 
 
+def expired(why: str) -> RequestError:
+    """The error for a request whose time ran out before its turn came."""
+    return RequestError("OVERLOADED", f"request not applied: {why}", detail={"expired": "true"})
+
+
 def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None:
     """Converts an exception to the error for the client; None if the exception is unexpected.
 
@@ -231,6 +237,8 @@ def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None
             f"the request may have taken effect ({error}); retry with the same request id",
             detail={"request_id": request_id},
         )
+    if isinstance(error, ProposalExpired):
+        return expired(f"{error}; try again later")
     if isinstance(error, Overloaded):
         return RequestError("OVERLOADED", f"request not applied: {error}; try again later")
     if isinstance(error, DiskFull):

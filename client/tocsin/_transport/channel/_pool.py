@@ -237,9 +237,12 @@ class Pool:
                     result: _Resp | Failure = await self._caller.attempt(
                         self, method, request, target, left, pinned=node is not None
                     )
+                    is_short = left < min(within / 2, _retry.TRY_TIMEOUT)
                 else:
-                    result, failed = failed, None
-                again = retry.next(result) if isinstance(result, Failure) and not node else None
+                    result, failed, is_short = failed, None, False
+                again = None
+                if isinstance(result, Failure) and not node:
+                    again = retry.next(result, is_short=is_short)
                 if self.pins and isinstance(result, Failure) and result.reason == "WRONG_SHARD":
                     again = None
                 if queue is not None:
