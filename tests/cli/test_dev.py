@@ -5,6 +5,7 @@ import contextlib
 import gc
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -33,11 +34,11 @@ def until(condition):
 
 
 @contextlib.contextmanager
-def dev(*arguments, prints):
+def dev(*arguments, prints, program=TOCSIN):
     log = Path("log")
     with (
         log.open("w") as out,
-        subprocess.Popen([*TOCSIN, "dev", *arguments], stdout=out, stderr=out) as process,
+        subprocess.Popen([*program, "dev", *arguments], stdout=out, stderr=out) as process,
     ):
         try:
             until(lambda: prints in log.read_text() or process.poll() is not None)
@@ -45,6 +46,10 @@ def dev(*arguments, prints):
             yield process
         finally:
             process.terminate()
+            try:
+                until(lambda: process.poll() is not None)
+            finally:
+                process.kill()
 
 
 def test_dev_runs_files_keeps_its_data_and_needs_its_credential(tmp_path, monkeypatch):
@@ -88,6 +93,36 @@ def test_dev_runs_files_keeps_its_data_and_needs_its_credential(tmp_path, monkey
     assert dev_folder.find(only_if_running=False)
     monkeypatch.setattr(os, "geteuid", lambda: -1)
     assert dev_folder.find(only_if_running=False) is None
+
+
+# Python drops an exception that is raised in a finalizer, and so does gRPC in its callbacks.
+SIGNAL_IN_A_FINALIZER = """
+import asyncio, signal
+from tocsin.cli import main
+from tocsin_node.cli import dev
+
+class Garbage:
+    def __del__(self):
+        signal.raise_signal({number})
+
+async def print_runs(*_):
+    Garbage()
+    await asyncio.Event().wait()
+
+dev._print_runs = print_runs
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+main()
+"""
+
+
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGHUP", "SIGINT"])
+def test_a_signal_stops_dev_wherever_it_arrives(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    program = [sys.executable, "-c", SIGNAL_IN_A_FINALIZER.format(number=getattr(signal, name))]
+    with dev(prints="dashboard:", program=program) as process:
+        until(lambda: process.poll() is not None or "Traceback" in Path("log").read_text())
+    assert "Traceback" not in Path("log").read_text()
+    assert process.returncode == 0
 
 
 def save(name, text):

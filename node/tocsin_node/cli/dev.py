@@ -34,6 +34,7 @@ from tocsin.types import Run, RunState
 from tocsin_node.cli._dev_source import Source
 from tocsin_node.cli._dev_workers import PYTHON, Workers
 from tocsin_node.config import Config
+from tocsin_node.runtime import stopping
 from tocsin_node.security import provision
 
 CLUSTER_FILE = FOLDER / "cluster.yaml"
@@ -171,7 +172,7 @@ def dev(
                         uses.clear()
                     workers.serve(_granted(quick))
 
-            asyncio.run(_supervise(settings, step, revision))
+            stopping.run(_supervise(settings, step, revision))
 
 
 @contextlib.contextmanager
@@ -280,7 +281,7 @@ async def _supervise(
     waiting: set[tuple[str, str]] = set()
     uses: set[tuple[str, str]] = set()  # Only `step` changes it while its thread runs.
     watch = asyncio.create_task(_print_runs(settings, revision, waiting))
-    # Ctrl-C can be raised inside this task. Read its exception, or asyncio would log a traceback.
+    # A second Ctrl-C can be raised in this task. Read its exception, or asyncio would log it.
     watch.add_done_callback(lambda task: task.cancelled() or task.exception())
     while not watch.done():
         uses |= waiting

@@ -1,1 +1,1 @@
-"""Support for the node's process: sockets, logging, alarms, garbage collection and time slices."""
+"""Process support: sockets, signals, logging, alarms, garbage collection and time slices."""

@@ -27,8 +27,9 @@ from rich.markup import escape
 from rich.table import Table
 
 from tocsin import TocsinError
+from tocsin_node.runtime import stopping
 from tocsin_node.schedule import use_packaged_zones
-from tocsin_node.verify import report, stopping
+from tocsin_node.verify import report
 from tocsin_node.verify.cluster import DrillFailed
 from tocsin_node.verify.drill import Drill, DrillResult
 from tocsin_node.verify.live import LiveDrill, addresses

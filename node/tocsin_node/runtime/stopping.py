@@ -1,6 +1,6 @@
-"""Stops drills on SIGTERM and SIGHUP as Ctrl-C does, so that they clean up.
+"""Stops a command on SIGTERM and SIGHUP as Ctrl-C does, so that it cleans up.
 
-A drill's nodes and workers have their own sessions and get no signal, so the drill must stop them.
+Nodes and workers in their own process groups get no signal, so the command must stop them.
 A repeated signal is ignored, because it would interrupt that cleanup.
 """
 
@@ -21,7 +21,7 @@ _parent: list[Connection] = []  # in a pool process, the pipe from its parent
 
 
 def follow_parent(pipe: Connection) -> None:
-    """Makes this pool process stop its drill when the parent closes the pipe, or dies."""
+    """Makes this pool process stop its work when the parent closes the pipe, or dies."""
     _parent.append(pipe)
 
 
@@ -38,11 +38,13 @@ def interruptible() -> contextlib.AbstractContextManager[None]:
     return _handling(_SIGNALS, stop)
 
 
-def run(drill: Coroutine[Any, Any, _T]) -> _T:
-    """Runs a drill like `asyncio.run`, and cancels it on SIGTERM or SIGHUP.
+def run(work: Coroutine[Any, Any, _T]) -> _T:
+    """Runs a coroutine like `asyncio.run`, and cancels it on SIGTERM or SIGHUP.
+
+    A signal handler must not raise inside the event loop: gRPC's callbacks drop the exception.
 
     Raises:
-        KeyboardInterrupt: the drill was stopped.
+        KeyboardInterrupt: the work was stopped.
     """
     is_stopped = False
 
@@ -64,7 +66,7 @@ def run(drill: Coroutine[Any, Any, _T]) -> _T:
             loop.add_reader(pipe, on_closed, pipe)
         # Ctrl-C reaches a pool process twice: as a signal, and through the pipe.
         with _handling((*_SIGNALS, signal.SIGINT) if _parent else _SIGNALS, stop):
-            return await drill
+            return await work
 
     try:
         result = asyncio.run(stoppable())
