@@ -8,6 +8,8 @@ BIN := .venv/bin
 # JOBS=4 sets the number, and JOBS=0 runs them one by one.
 PROCESSES = $(or $(JOBS),$(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1 : 8))))
 SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
+# A test that hangs fails with its name and its threads' stacks. The long tests of `make chaos` have no limit.
+TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it in two.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
 CLIENT_SUITE := $(addprefix tests/,apps cli client crontab imports inputs supervisor testing tracing worker workers)
@@ -32,13 +34,13 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-slow: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
-	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-newest: .tools/newest/.installed ## run the quick tests of the client and workers on the newest Python; needs micromamba
-	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(ARGS)
+	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/run
 	rm -rf build/hosts .tools/hosts
@@ -46,19 +48,19 @@ test-hosts: .venv/.installed ## test the wheel on hosts that are network namespa
 	$(PYTHON) -m venv --without-pip .tools/hosts
 	$(BIN)/python -m pip --python .tools/hosts/bin/python install --quiet --disable-pip-version-check \
 	  --constraint requirements.lock "$$(echo build/hosts/*.whl)[node]"
-	$(BIN)/python -m pytest tests/hosts $(ARGS)
+	$(BIN)/python -m pytest tests/hosts $(TIME_LIMIT) $(ARGS)
 
 test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP API; SEED=2 EXAMPLES=100 for more
 	$(BIN)/python -m pytest tests/openapi $(ARGS)
 
 test-browser: .tools/browser/.installed ## test the dashboard in a browser; needs chromium and npm
-	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m pytest tests/browser $(ARGS)
+	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m pytest tests/browser $(TIME_LIMIT) $(ARGS)
 
 test-system: .venv/.installed ## run the tests that need root, the packages in .ci/run or the whole machine
-	$(BIN)/python -m pytest tests/system $(ARGS)
+	$(BIN)/python -m pytest tests/system $(TIME_LIMIT) $(ARGS)
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
-	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(ARGS)
+	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(TIME_LIMIT) $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
