@@ -12,6 +12,9 @@ from types import SimpleNamespace
 from unittest import mock
 
 from tests.sim.loop import Handle, Process
+from tocsin_node.leader.dispatch.ready import Offer
+from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.service.runs import _Watch
 
 START_MS = 1_798_761_600_000  # 2027-01-01T00:00:00Z
 
@@ -25,6 +28,12 @@ class _Task(asyncio.Task):
 
     def __hash__(self):
         return self._number
+
+
+def _numbering():
+    """A `__hash__` that numbers objects as they are first hashed, for the same reason."""
+    numbered = {}  # by address; holding an object keeps its address from being used again
+    return lambda self: numbered.setdefault(id(self), (len(numbered), self))[0]
 
 
 class Loop(Process):
@@ -131,6 +140,8 @@ def isolated(world, seed):
                 for real, stand_in in stand_ins.items():
                     if vars(module).get(real.__name__) is real:
                         stack.enter_context(mock.patch.object(module, real.__name__, stand_in))
+        for kept_in_sets in (asyncio.Event, asyncio.Timeout, Offer, Session, _Watch):
+            stack.enter_context(mock.patch.object(kept_in_sets, "__hash__", _numbering()))
         stack.callback(random.setstate, random.getstate())
         random.seed(seed)
         if gc.isenabled():  # finalizers would run at instants that the seed does not determine

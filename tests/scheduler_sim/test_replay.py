@@ -1,5 +1,6 @@
 """A seed determines the whole history."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -7,18 +8,20 @@ from pathlib import Path
 
 import pytest
 
+from tests.scheduler_sim.simulation import play
+
 TRACES = """
 import sys
-from tests.{package}.simulation import play
-traces = {{seed: play(int(seed), checks=()).trace for seed in sys.argv[1:]}}
+from tests.{module} import play
+traces = {{seed: play(int(seed)).trace for seed in sys.argv[1:]}}
 for seed in sorted(traces):
     print(*traces[seed], sep="\\n")
 """
 
 
-def _traces(package, seeds, hash_seed):
+def _traces(module, seeds, hash_seed):
     return subprocess.run(
-        [sys.executable, "-c", TRACES.format(package=package), *map(str, seeds)],
+        [sys.executable, "-c", TRACES.format(module=module), *map(str, seeds)],
         cwd=Path(__file__).parents[2],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
@@ -28,9 +31,25 @@ def _traces(package, seeds, hash_seed):
     ).stdout.splitlines()
 
 
-@pytest.mark.parametrize("package", ["scheduler_sim", "product_sim"])
-def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds(package):
-    seeds = [*range(10), 134, 283]  # in the last two, several runs wait for the same need
-    first = _traces(package, seeds, "1")
+@pytest.mark.parametrize(
+    ("module", "seeds"),
+    [
+        ("scheduler_sim.simulation", [*range(10), 134, 283]),
+        # In the last two, several runs wait for the same need.
+        ("product_sim.simulation", [*range(10), 134, 283]),
+        # In 6, workers with different queues hear of waiting runs at the same time.
+        ("product_sim.sharded.seeds", [0, 1, 6, 10]),
+    ],
+)
+def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds(module, seeds):
+    first = _traces(module, seeds, "1")
     assert any(" starts " in line for line in first)
-    assert _traces(package, reversed(seeds), "2") == first
+    assert _traces(module, reversed(seeds), "2") == first
+
+
+def test_a_seed_replays_exactly_wherever_its_objects_are_in_memory():
+    seed = 268  # three drain calls wait for the same worker
+    first, kept = play(seed, checks=()).trace, []
+    for count in range(1, 13):
+        kept += [asyncio.Event() for _ in range(3 * count)]  # moves the next events
+        assert play(seed, checks=()).trace == first

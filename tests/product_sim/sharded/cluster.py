@@ -6,6 +6,7 @@ Raft, the supervisor with its folders, and the signatures of internal calls are 
 import contextlib
 import functools
 import math
+import random
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest import mock
@@ -14,6 +15,7 @@ from tests.scheduler_sim import nodes
 from tests.scheduler_sim.consensus import SlowEngine
 from tests.scheduler_sim.process import Loop
 from tocsin._platform import cpu, memory
+from tocsin._transport.directory import Directory
 from tocsin_node.core.sharding import HOME, ShardState
 from tocsin_node.raft.engine import Fitness
 from tocsin_node.schedule import ZoneDatabase
@@ -33,8 +35,18 @@ def stand_ins(sim):
         # Placements and moves must depend on the seed alone.
         mock.patch.object(cpu, "used_s", float),
         mock.patch.object(memory, "available_bytes", return_value=None),
+        mock.patch.object(Directory, "update", _update_in_seeded_order),
     ):
         yield
+
+
+def _update_in_seeded_order(directory, found, update=Directory.update):
+    """A protobuf map has another order in each process, and clients try members in that order."""
+    update(directory, found)
+    directory.addresses = {
+        shard: dict(random.sample(sorted(members.items()), len(members)))
+        for shard, members in directory.addresses.items()
+    }
 
 
 class ShardedCluster:
