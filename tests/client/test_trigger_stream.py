@@ -358,3 +358,14 @@ async def test_leaders_may_go_while_hundreds_are_outstanding_and_each_run_is_mad
         await asyncio.gather(killer(), *(caller(number) for number in range(200)))
         assert len(made) == 1_000
         assert {run.name for run in await c.runs("a/b")} == made
+
+
+async def test_an_invalid_trigger_gets_the_same_error_alone_and_among_others():
+    async with Cluster.embedded() as c:
+        await c.client.apply_job("report", handler="x", params=[tocsin.Param("day")])
+        with pytest.raises(tocsin.InvalidArgument) as alone:
+            await c.client.trigger("report")
+        calls = (c.client.trigger("report") for _ in range(5))
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert [error.field for error in errors] == ["params.day"] * 5
+    assert [error.message for error in errors] == [alone.value.message] * 5

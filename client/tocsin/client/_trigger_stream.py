@@ -28,7 +28,7 @@ MESSAGE_BYTES = 1024 * 1024  # approximate maximum size of one message
 UNANSWERED_MAX = 4  # maximum messages in flight
 LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
 
-# The outcome of a trigger: its run, its failure, or None if it was not sent.
+# The outcome of a trigger: its run, its failure, or None if it needs a single call.
 Outcome = run_pb2.Run | Failure | None
 _Pending = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
 
@@ -237,6 +237,9 @@ class _Batcher:
                     if retry.is_leaderless(refused):
                         elsewhere = refused
                         self._queue.append(asked)
+                    elif refused.code == "INVALID_ARGUMENT":
+                        # This error names a place in the batch. A single call gets a clear one.
+                        _settle(asked[1], None)
                     else:
                         _settle(asked[1], refused)
                 if elsewhere is not None:
