@@ -390,3 +390,26 @@ async def test_a_run_that_began_before_a_cancelled_repair_does_not_stand_in_for_
     assert p.ran[-2:] == ["b", "a 01 01:00"]
     _, after = await repaired(p, "a", day(1))
     assert (p.ran, after.complete) == (["b"], True)
+
+
+async def test_deleting_a_job_ends_its_repair_and_the_log_replays():
+    """One entry cancels too few of the 336 runs, so the end of the repair removes the job."""
+    own_runs = {"misfire_policy": "ALL", "overlap_policy": "QUEUE_ALL"}
+    async with Cluster.embedded(now="2027-03-01T00:30:00Z") as cluster:
+        client = cluster.client
+        for name, needs in (("ingest", []), ("report", ["ingest"])):
+            hourly = [Cron("0 * * * *")]
+            job = Job(name=name, handler="work", schedules=hourly, needs=needs, **own_runs)
+            await client.apply_job(job)
+            await client.pause_job(name)
+        await cluster.advance("14d")
+        for name in ("ingest", "report"):
+            await client.resume_job(name, skip=True)
+        assert (await client.repair("report", day(1))).run_count == 2 * 336
+        await cluster.advance("1m")
+
+        await client.delete_job("report", cancel_active_runs=True)
+        await cluster.advance("1m")
+        await cluster.kill_leader()
+
+        assert [job.name async for job in client.list_jobs()] == ["default/ingest"]

@@ -325,7 +325,9 @@ def cancel_backfills(state: State, command: CancelBackfills) -> Result:
 
 def _cancel_runs(state: State, names: list[str]) -> None:
     for name in in_creation_order(state, names) if state.schema >= 7 else names:
-        runs.cancel(state, state.runs[name], "its backfill was cancelled")
+        # A run can be listed twice, and ending one can evict it or remove its deleted job.
+        if (run := state.runs.get(name)) is not None:
+            runs.cancel(state, run, "its backfill was cancelled")
 
 
 def _mark_cancelled(state: State, change: BulkOperation) -> None:
