@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import graphlib
+import json
 import re
 import subprocess
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ import grimp
 import pytest
 
 import tocsin
+from tocsin_node.core import schemas
 
 ROOT = Path(__file__).resolve().parent.parent
 NODE = ROOT / "node" / "tocsin_node"
@@ -392,6 +394,25 @@ def _time_calls(tree: ast.Module) -> Iterator[tuple[int, str]]:
                 yield node.lineno, "loop.time"
         elif isinstance(node, ast.Name) and real.get(node.id) in TIME_CALLS:
             yield node.lineno, real[node.id]
+
+
+def bare_schema_checks(source: str) -> list[str]:
+    return re.findall(r"\bschema (?:[<>]=?|[=!]=) \d+|\b\d+ [<>]=? [\w.]*\bschema\b", source)
+
+
+def test_schemas_are_compared_by_name():
+    assert bare_schema_checks("state.schema >= 7 or 6 > state.schema") == [
+        "schema >= 7",
+        "6 > state.schema",
+    ]
+    found = {path: bare_schema_checks(path.read_text()) for path in NODE.rglob("*.py")}
+    assert {path: checks for path, checks in found.items() if checks} == {}
+
+
+def test_released_behaviours_keep_their_schema():
+    pinned = json.loads((ROOT / "tests" / "data" / "released-schemas.json").read_text())
+    named = {name: value for name, value in vars(schemas).items() if name.isupper()}
+    assert {name: value for name, value in named.items() if value <= max(pinned.values())} == pinned
 
 
 def _dotted(node: ast.expr) -> str:

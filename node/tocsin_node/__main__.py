@@ -30,6 +30,7 @@ from tocsin._transport import discovery
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
+from tocsin_node.core import schemas
 from tocsin_node.raft.engine import Engine, LeaderEvent, RaftError, StartRefused
 from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
 from tocsin_node.raft.startup import StartFlag, check_start
@@ -131,7 +132,7 @@ class _Run:
         replica = server.group.replica
 
         def membership() -> Membership:
-            upgrading = replica.state.schema < 6
+            upgrading = replica.state.schema < schemas.RUN_LOG_PLACEMENT
             return Membership(log_stores(replica), self._is_removed, upgrading=upgrading)
 
         if not config.shard_id:

@@ -66,7 +66,7 @@ MUTATIONS = (
     Mutation(
         "a run after two jobs of one batch is lost",
         dependants._unused_name,
-        "state.schema < 7",
+        "state.schema < schemas.UNIQUE_AFTER_NAMES",
         "True",
         noticed_by=_by("After"),
     ),
@@ -83,7 +83,7 @@ MUTATIONS = (
     Mutation(
         "a restored replica cancels a backfill's runs in another order",
         backfill._cancel_runs,
-        "state.schema >= 7",
+        "state.schema >= schemas.STORED_ORDER",
         "False",
         noticed_by=_by("Replicas"),
     ),
@@ -97,21 +97,21 @@ MUTATIONS = (
     Mutation(
         "a backfill revives a lapsed run with its old definition and times",
         backfill.create_runs,
-        "state.schema >= 7 and checks.ended(old)",
+        "state.schema >= schemas.REPLACES_LAPSED_RUNS and checks.ended(old)",
         "False",
         noticed_by=_by("Executions"),
     ),
     Mutation(
         "a retry on another queue succeeds without running",
         children.may_take,
-        "state.schema < 7",
+        "state.schema < schemas.ROSTER_CHANGES",
         "True",
         noticed_by=_by("Successes"),
     ),
     Mutation(
         "a retry ignores the current rules of parameters",
         runs.cannot_change_definition,
-        "state.schema < 7",
+        "state.schema < schemas.CHECKED_PARAMS",
         "True",
         noticed_by=_by("Executions"),
     ),
@@ -127,7 +127,7 @@ MUTATIONS = (
     Mutation(
         "a trigger cannot pass held children",
         holds.can_pass,
-        "state.schema < 7",
+        "state.schema < schemas.PASSES_HELD_PARENTS",
         "True",
         noticed_by=_by("Progress"),
     ),

@@ -73,7 +73,7 @@ MUTATIONS = (
     Mutation(
         "a new shard leaves out a host that is down",
         host_rows,
-        "state.schema >= 7",
+        "state.schema >= schemas.SEEDED_SHARDS",
         "False",
         noticed_by=_by("hosts", r"Comparison: .*/everywhere"),
     ),

@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from tocsin_node.core import schemas
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.cluster_records import Restored, Term, TimeBase
 from tocsin_node.core.command import (
@@ -204,7 +205,7 @@ def apply_entry(
             results.append(_HANDLERS[type(command)](state, command))
     eviction.evict_runs(state)
     eviction.evict_outputs(state)
-    if state.schema >= 6:
+    if state.schema >= schemas.FENCES_EXPIRE_EACH_ENTRY:
         state.fences.drop_expired(state.time_ms)
     state.end_entry()
     return results
@@ -241,7 +242,7 @@ def _shard_refusal(state: State, command: Command) -> Rejected | None:
 
 
 def _use_schema(state: State, command: UseSchema) -> Result:
-    if state.schema < 6 <= command.level:
+    if state.schema < schemas.STORED_RESULTS <= command.level:
         begin_results(state)
     state.schema = max(state.schema, command.level)
     return Applied()

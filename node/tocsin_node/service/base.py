@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.core import machine
+from tocsin_node.core import machine, schemas
 from tocsin_node.core.command import Command, RequestKey, digest
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.planning import planner
@@ -175,8 +175,10 @@ class ServiceBase:
 
     def _require_syntax(self, crons: Iterable[str]) -> None:
         """Rejects cron syntax that a member on an older release could not evaluate as leader."""
-        if self._replica.state.schema < 5 and any(parse_cron(each).extended for each in crons):
-            self._require_schema(5)
+        if self._replica.state.schema < schemas.EXTENDED_CRON and any(
+            parse_cron(each).extended for each in crons
+        ):
+            self._require_schema(schemas.EXTENDED_CRON)
 
     def _require_schema(self, schema: int) -> None:
         try:

@@ -24,7 +24,7 @@ from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations, due
 from tocsin_node.core import command as commands
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected
@@ -417,7 +417,10 @@ class RunService(ServiceBase):
             # `cancellable` may cut the batch short, to bound the work of one log entry. Do that
             # only from schema 5 on, because an older leader could not answer a repeat of the
             # shortened batch.
-            if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
+            if (
+                isinstance(change, commands.CancelRuns)
+                and self._replica.state.schema >= schemas.CANCELS_IN_PARTS
+            ):
                 change = command(own, splitting.cancellable(self._replica.state, part))
             refusals = await self._execute(change, context)
             part = names[at : at + len(refusals)]  # a repeated batch keeps its original length

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import transfer
+from tocsin_node.core import schemas, transfer
 from tocsin_node.core.command import (
     ActivateArrival,
     BeginArrival,
@@ -68,7 +68,7 @@ def verify(state: State, command: VerifyArrival) -> Result:
     From schema 7, the result is this shard's cluster time. The source waits until that is later
     than the time of the seal, because `activate` is rejected before then and cannot be afterwards.
     """
-    time_ms = state.time_ms if state.schema >= 7 else None
+    time_ms = state.time_ms if state.schema >= schemas.ARRIVAL_TIME else None
     arrival = _arrival(state, command.epoch, *_UNDECIDED)
     if arrival is None:
         return _stale(command.epoch)

@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from tocsin_node.core import transfer
+from tocsin_node.core import schemas, transfer
 from tocsin_node.core.command import AbortDeparture, AdvanceDeparture, BeginDeparture
 from tocsin_node.core.model import BulkOperation, WideKind, namespace_of
 from tocsin_node.core.movement import MESSAGE_CHARS_MAX, Departure, MoveState, Step
@@ -136,7 +136,7 @@ def abort(state: State, command: AbortDeparture) -> Result:
 def _cannot_seal(state: State, namespaces: tuple[str, ...]) -> Rejected | None:
     if lease_count(state, namespaces) or bulk_operations(state, namespaces):
         return Rejected(Reason.BLOCKED, "runs or bulk operations are in progress")
-    if state.schema >= 7:
+    if state.schema >= schemas.MOVES_IN_STEPS:
         # The leader checks for tied namespaces after the seal instead. That takes a scan, which the
         # leader can do in steps, whereas applying an entry blocks the event loop.
         return None

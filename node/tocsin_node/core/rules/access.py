@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.access import GROUP, Binding, NamespacePolicy, Principal, Token, team_of
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
@@ -255,7 +255,7 @@ def _binding_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
 
 
 def _pruned(state: State, token: Token) -> Token:
-    if state.schema < 6:
+    if state.schema < schemas.SUSPENDS_PRUNED_TOKENS:
         return replace(token, revoked=True)
     principal = state.access.principals.get(token.principal)
     return replace(

@@ -16,7 +16,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import (
     BackfillRuns,
     BeginBackfill,
@@ -264,7 +264,7 @@ def create_runs(state: State, change: int, job: Job, times: tuple[int, ...], aga
             put_run(state, run)
         elif again:
             reruns.reuse(state, change, old)
-        elif state.schema >= 7 and checks.ended(old):
+        elif state.schema >= schemas.REPLACES_LAPSED_RUNS and checks.ended(old):
             # A run of this name exists, but it missed its start deadline and never ran. Replace it,
             # because its job definition and the times that it covers may be out of date.
             remove_run(state, old.name)
@@ -324,7 +324,7 @@ def cancel_backfills(state: State, command: CancelBackfills) -> Result:
 
 
 def _cancel_runs(state: State, names: list[str]) -> None:
-    for name in in_creation_order(state, names) if state.schema >= 7 else names:
+    for name in in_creation_order(state, names) if state.schema >= schemas.STORED_ORDER else names:
         # A run can be listed twice, and ending one can evict it or remove its deleted job.
         if (run := state.runs.get(name)) is not None:
             runs.cancel(state, run, "its backfill was cancelled")

@@ -11,7 +11,7 @@ from itertools import filterfalse
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.model import Job, WideKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import hosts
@@ -176,7 +176,7 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
     if resource is not shares.JOBS:
         return own
     general = state.limits.jobs_per_namespace
-    if state.schema >= 6 and general >= state.limits.jobs:
+    if state.schema >= schemas.FAIR_LIMITS and general >= state.limits.jobs:
         # The cluster-wide `jobs_per_namespace` counts as a quota only if it is below the limit on
         # all jobs.
         return own
@@ -189,7 +189,7 @@ def room(state: State, resource: Resource, namespace: str) -> int:
     limit, total = meter.limit(state), meter.total(state)
     if not limit:
         return UNLIMITED
-    if state.schema < 6:
+    if state.schema < schemas.FAIR_LIMITS:
         return max(0, limit - total)
     if resource is shares.PENDING_RUNS:
         total = counted_pending(state)
@@ -204,7 +204,7 @@ def room_for_children(state: State, namespace: str) -> int:
         share(state, shares.PENDING_RUNS, namespace),
         room(state, shares.PENDING_RUNS, namespace),
     )
-    if state.schema >= 7 and own.limit:
+    if state.schema >= schemas.SHARED_FIXED_LIMITS and own.limit:
         total = counted_pending(state)
         free = min(free, shares.step_room(limit=own.limit, total=total, held=own.held))
     return min(free, own.quota - own.held) if own.quota else free
@@ -219,7 +219,7 @@ def counted_pending(state: State) -> int:
     ceiling. `upstream_refusal` keeps that excess from growing.
     """
     limit, total = state.limits.pending_runs, len(state.waiting)
-    if total < shares.ceiling(limit) or state.schema < 6:
+    if total < shares.ceiling(limit) or state.schema < schemas.FAIR_LIMITS:
         return total
     held = holdings(state, shares.PENDING_RUNS)
     # Finding the namespace with the most pending runs scans all namespaces, so cache the answer by
@@ -266,7 +266,7 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
             f"({shares.size_text(limit)}): the cluster holds {shares.size_text(total)}"
         )
     held = meter.held(state)[namespace]
-    if state.schema >= 6 and shares.is_large(limit=limit, held=held):
+    if state.schema >= schemas.FAIR_LIMITS and shares.is_large(limit=limit, held=held):
         own = shares.size_text(held) if resource.in_bytes else f"{held} of them"
         message += f", and namespace {namespace} holds {own}"
     return _rejected(state, resource, message, resource.setting or resource.name)
@@ -278,7 +278,7 @@ def admits(state: State, limit: int, names: Collection[str], name: str) -> bool:
     `names` are the jobs in that list now. From schema 7, a namespace that has few of them may add
     more even after `limit` is reached (see `shares.room`).
     """
-    if len(names) < limit or state.schema < 7:
+    if len(names) < limit or state.schema < schemas.SHARED_FIXED_LIMITS:
         return len(names) < limit
     namespace = namespace_of(name)
     held = sum(namespace_of(each) == namespace for each in names)
@@ -286,14 +286,16 @@ def admits(state: State, limit: int, names: Collection[str], name: str) -> bool:
 
 
 def _rejected(state: State, resource: Resource, message: str, limit: str) -> Rejected:
-    names_limit = state.schema >= 6 or resource.in_bytes
+    names_limit = state.schema >= schemas.FAIR_LIMITS or resource.in_bytes
     return Rejected(Reason.QUOTA_EXCEEDED, message, {"limit": limit} if names_limit else {})
 
 
 def firing_room(state: State) -> int:
     """How many more runs may wait before firing stops for every namespace."""
     limit = state.limits.pending_runs
-    return (shares.ceiling(limit) if state.schema >= 6 else limit) - counted_pending(state)
+    return (
+        shares.ceiling(limit) if state.schema >= schemas.FAIR_LIMITS else limit
+    ) - counted_pending(state)
 
 
 def must_coalesce(state: State, namespace: str) -> bool:
@@ -302,7 +304,7 @@ def must_coalesce(state: State, namespace: str) -> bool:
     They must when the cluster's limit on pending runs is reached, and the namespace uses at least a
     tenth of that limit or has used up its quota. The namespace's jobs still fire on time.
     """
-    if len(state.waiting) < state.limits.pending_runs or state.schema < 6:
+    if len(state.waiting) < state.limits.pending_runs or state.schema < schemas.FAIR_LIMITS:
         return False
     own = share(state, shares.PENDING_RUNS, namespace)
     return shares.is_large(limit=own.limit, held=own.held) or 0 < own.quota <= own.held
@@ -311,7 +313,9 @@ def must_coalesce(state: State, namespace: str) -> bool:
 def is_near_ceiling(state: State) -> bool:
     """Whether pending runs are at least halfway from their limit to `shares.ceiling`."""
     limit = state.limits.pending_runs
-    return state.schema >= 6 and 2 * len(state.waiting) >= limit + shares.ceiling(limit)
+    return state.schema >= schemas.FAIR_LIMITS and 2 * len(state.waiting) >= limit + shares.ceiling(
+        limit
+    )
 
 
 def upstream_refusal(state: State, job: str) -> Rejected | None:

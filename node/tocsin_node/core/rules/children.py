@@ -19,6 +19,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     CHILD_MARK,
     Attempt,
@@ -91,7 +92,7 @@ def excluded_by(state: State, run: Run) -> str | None:
             return other.name
         if other.state is RunState.RETRY_WAIT and run.state is RunState.PENDING:
             is_set_aside = holds.is_held(state, other) or passed_by(state, other)
-            if state.schema < 7 or not is_set_aside:
+            if state.schema < schemas.PASSES_HELD_PARENTS or not is_set_aside:
                 return other.name
     return None
 
@@ -131,7 +132,7 @@ def may_take(state: State, run: Run, spec: JobSpec) -> bool:
     """Whether a child, or a parent that has children, can switch to another definition."""
     if not same_split(run.template, spec):
         return False
-    if state.schema < 7 or not spec.is_each_host:
+    if state.schema < schemas.ROSTER_CHANGES or not spec.is_each_host:
         return True
     return hosts.still_selected(state, _remaining_hosts(run), run.template, spec)
 
@@ -195,10 +196,10 @@ def counted(state: State, run: Run) -> Iterator[Run]:
     if child.host:
         state.families.put_child(run)
     if not _has_bit(family.covered, index):
-        if child.on_schedule and run.covers_count > 1 and state.schema >= 7:
+        if child.on_schedule and run.covers_count > 1 and state.schema >= schemas.COVERING_CHILDREN:
             yield from _covered_parents(state, run, child.host)
         family = _with_result(family, index, run.state, f"{run.part_name}: {run.reason}")
-        if run.state is RunState.FAILED and state.schema >= 7:
+        if run.state is RunState.FAILED and state.schema >= schemas.PARENT_DETAILS:
             names = (*family.failed_names, run.part_name)[:FAILED_NAMES_MAX]
             family = replace(family, failed_names=names)
     if family.covered and state.run_indexes[run.job].held > COVERED_MAX and not family.unfinished:
@@ -275,7 +276,7 @@ def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
     if not (ended := family.succeeded + family.failed + family.cancelled):
         return RunState.FAILED, f"{NO_HOSTS}: no host of queue {parent.template.queue} matches"
     text = partial + summary(family)
-    if ended < count and state.schema >= 7:
+    if ended < count and state.schema >= schemas.ROSTER_CHANGES:
         text += f", {count - ended} left the roster"
     if family.cancelled and is_stopped(parent):
         text += "; stopped early (stop_on_failure)"

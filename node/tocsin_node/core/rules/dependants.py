@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     After,
     Cause,
@@ -121,7 +122,7 @@ def start(state: State, ended: Run) -> None:
             create_time_ms=state.time_ms,
             create_index=state.index,
             upstream=ended.name,
-            inherited=ended.origin.period if state.schema >= 6 else None,
+            inherited=ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None,
         )
         run = new_run(job, _unused_name(state, job, ended), origin)
         # Skip the run if its name is taken, which can happen only before schema 7. Also skip it if
@@ -148,7 +149,7 @@ def _unused_name(state: State, job: Job, upstream: Run) -> str:
     keeps its key.
     """
     name = run_name(job.name, upstream)
-    if state.schema < 7:
+    if state.schema < schemas.UNIQUE_AFTER_NAMES:
         return name
     if _is_ambiguous(state, job, upstream):
         name += _suffix(f"{upstream.name} {upstream.cause is Cause.BACKFILL}")

@@ -13,6 +13,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import Attempt, AttemptOutcome, RunProgress, RunState
 from tocsin_node.core.store.runs import retire_run, shelve_runs
 from tocsin_node.core.store.shelves import Shelves
@@ -38,7 +39,7 @@ def evict_runs(state: State) -> None:
         return
     finished, most = state.finished, state.limits.finished_runs
     oldest_ms = state.time_ms - state.limits.run_retention_ms
-    if state.schema < 6:
+    if state.schema < schemas.FAIR_EVICTION:
         _evict_oldest(state, lambda end_ms: end_ms < oldest_ms or len(finished) > most)
         return
     _evict_oldest(state, lambda end_ms: end_ms < oldest_ms)
@@ -104,7 +105,7 @@ def evict_outputs(state: State) -> None:
     if not has_excess_output(state):
         return
     usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
-    if state.schema >= 6:
+    if state.schema >= schemas.FAIR_EVICTION:
         names = _victims(state, usage.outputs, usage.shelve_outputs)
     else:
         names = (name for group, _ in iter(usage.oldest_outputs, None) for name in group)

@@ -12,6 +12,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, namespace_of
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.results import failed_times
@@ -26,7 +27,9 @@ def added_to(state: State, event: Event) -> Event:
     Only jobs in the namespace of the event's job are listed, because the subscriber may lack access
     to other namespaces.
     """
-    if state.schema < 7 or not (times := failed_times(state, event.job)):
+    if state.schema < schemas.FAILED_TIMES_IN_EVENTS or not (
+        times := failed_times(state, event.job)
+    ):
         return event
     namespace = namespace_of(event.job)
     blocked = (

@@ -14,6 +14,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     Cause,
@@ -111,7 +112,9 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     """
     if len(own.active) > HELD_MAX or not is_holding(state, run.job) or is_held(state, run):
         return False
-    if own.held and (state.schema < 7 or _running_children(state, run.job)):
+    if own.held and (
+        state.schema < schemas.PASSES_HELD_PARENTS or _running_children(state, run.job)
+    ):
         return False
     if not run.is_parent and 0 < own.max_held <= own.held:
         return False  # the job's started parents already use up its `max_concurrent`

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import HostsAbsent, JoinHost, RemoveHost
 from tocsin_node.core.model import CHILDREN_MAX, Host, JobSpec, Missed, Origin, Run, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -46,7 +46,7 @@ def cannot_join(state: State, command: JoinHost) -> Rejected | None:
                 f"name, or ask an admin to run: tocsin host remove {host.name} --queue {queue}",
             )
     total, full = len(roster.hosts), f"the roster is at its limit of {ROSTER_MAX} hosts"
-    if state.schema < 7:
+    if state.schema < schemas.SHARED_FIXED_LIMITS:
         return Rejected(Reason.QUOTA_EXCEEDED, full) if total + added.total() > ROSTER_MAX else None
     for name in added:
         held = roster.held[name]

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import (
     ApplyJobs,
     CancelDeleted,
@@ -159,7 +159,7 @@ def update_job(state: State, command: UpdateJob) -> Result:
     # A payload that grows counts toward the limit on payloads with its full size, not only its
     # growth, because the job's old version and its payload are still stored.
     added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
-    if state.schema >= 6 and added_bytes <= len(job.payload):
+    if state.schema >= schemas.FREE_PAYLOAD_EDITS and added_bytes <= len(job.payload):
         added_bytes = 0
     if (refused := capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)) is not None:
         return refused
@@ -412,7 +412,10 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
-    if state.schema >= 6 and f"{command.name}/manual-{command.request.id}" in state.runs:
+    if (
+        state.schema >= schemas.FREE_REPEATED_TRIGGERS
+        and f"{command.name}/manual-{command.request.id}" in state.runs
+    ):
         return None  # a repeated trigger creates no run, so no limit applies
     job = state.jobs[command.name]
     if (command.version or job.template.params) and command.version != job.version:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     DAY_MS,
     FINAL_STATES,
@@ -233,7 +234,9 @@ def after_failure(
         why = f"{cause}: not retryable"
         return finish(run, RunState.FAILED, now_ms=state.time_ms, index=index, reason=why)
     is_evicted = failed.error_kind == EVICTED and run.template.handler == "kubernetes"
-    is_drained = failed.error_kind == DRAINING or (is_evicted and state.schema >= 7)
+    is_drained = failed.error_kind == DRAINING or (
+        is_evicted and state.schema >= schemas.EVICTION_IS_DRAIN
+    )
     if is_drained and run.uncounted_drains_left > 0:
         return changed(
             run,

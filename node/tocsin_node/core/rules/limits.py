@@ -14,6 +14,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import DeleteGate, PauseGate, SetGate
 from tocsin_node.core.model import (
     CHILD_MARK,
@@ -236,7 +237,7 @@ def pause_gate(state: State, command: PauseGate) -> Result:
         gate = silence.paused(
             gate, state.time_ms, silent_until_ms=until_ms if command.silent else 0
         )
-    elif state.schema >= 7:
+    elif state.schema >= schemas.PAUSE_TIMES:
         gate = silence.resumed(gate, state.time_ms)
     state.put_gate(gate)
     checks.remember(state, command.request, command.name)

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.cluster_records import Alarm
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
@@ -185,7 +185,9 @@ def _has_room(state: State, name: str, event: Event) -> bool:
     unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
     if unfinished >= WAITING_MAX:
         return False
-    if state.schema >= 6 and (unfinished < RESERVED or event.kind in _URGENT):
+    if state.schema >= schemas.RESERVED_NOTIFICATIONS and (
+        unfinished < RESERVED or event.kind in _URGENT
+    ):
         return True
     return capacity.room(state, shares.PENDING_RUNS, namespace_of(name)) > 0
 
@@ -213,7 +215,11 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
     )
-    if run.stage.family and state.schema >= 7 and (child := children.last_attempted(state, run)):
+    if (
+        run.stage.family
+        and state.schema >= schemas.PARENT_DETAILS
+        and (child := children.last_attempted(state, run))
+    ):
         event = _with_attempt_of(event, child)
     if run.stage.family is not None and (error := children.error_of(run))[0]:
         event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
@@ -221,7 +227,11 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
     if kind is EventKind.RECOVERED:
         event = failed_times.added_to(state, event)
-    elif kind is EventKind.DEAD_LETTER and (family := run.stage.family) and state.schema >= 7:
+    elif (
+        kind is EventKind.DEAD_LETTER
+        and (family := run.stage.family)
+        and state.schema >= schemas.PARENT_DETAILS
+    ):
         event = replace(event, failed_parts=family.failed_names, failed_part_count=family.failed)
     tell(state, _about(state, event, run))
 
@@ -253,7 +263,7 @@ def _with_attempt_of(event: Event, child: Run) -> Event:
 
 def _about(state: State, event: Event, run: Run | None) -> Event:
     """Adds to an event the nominal times that its run covers, and the run that it ran after."""
-    if run is None or state.schema < 6:
+    if run is None or state.schema < schemas.EVENT_DETAILS:
         return event
     return replace(event, period=run.origin.period, upstream=run.upstream)
 
@@ -264,7 +274,7 @@ def _event_error(state: State, message: str) -> str:
     The API formats the message for display later. The state machine must not format it, because
     formatting depends on Python's Unicode tables, which can differ between replicas.
     """
-    if state.schema < 6 or len(message) <= ERROR_CHARS_MAX:
+    if state.schema < schemas.EVENT_DETAILS or len(message) <= ERROR_CHARS_MAX:
         return message[:ERROR_CHARS_MAX]
     head = message[:128].partition("\n")[0] + "\n[...]\n"
     tail = message[len(head) - ERROR_CHARS_MAX :]

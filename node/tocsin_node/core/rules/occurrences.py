@@ -13,6 +13,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
 from tocsin_node.core.job_traits import same_execution
@@ -234,7 +235,7 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
     """
     # Restore the creation order of the waiting runs here, so that `_covering` need not sort them
     # for every occurrence.
-    if own.shuffled and state.schema >= 7:
+    if own.shuffled and state.schema >= schemas.STORED_ORDER:
         own.scheduled, own.shuffled = (
             dict.fromkeys(in_creation_order(state, own.scheduled)) or (),
             False,
@@ -286,7 +287,7 @@ def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) ->
         most: look only at this many of the newest runs.
     """
     newest_first: Iterable[str] = islice(reversed(own.scheduled), most)
-    if own.shuffled and state.schema >= 7:
+    if own.shuffled and state.schema >= schemas.STORED_ORDER:
         newest_first = islice(reversed(in_creation_order(state, own.scheduled)), most)
     elif own.shuffled:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import RaiseOverdue
 from tocsin_node.core.model import (
     Cause,
@@ -107,7 +108,7 @@ def _raise(state: State, deadline: FinishDeadline) -> str | None:
     job = state.job(deadline.job)
     if job is None or not job.template.finish_within_ms:
         return None
-    if state.schema >= 7 and _is_reported(state, job, deadline):
+    if state.schema >= schemas.REPORTS_DEADLINE_ONCE and _is_reported(state, job, deadline):
         return None
     event = _event(state, job, deadline)
     notifications.tell(state, event)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import AdvanceParent, EndChildren
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
@@ -50,7 +51,7 @@ def cannot_start(state: State, run: Run, now_ms: int) -> Rejected | None:
 def limit_reason(state: State, run: Run) -> str:
     """Explains to users which limit keeps a parent from starting; "" if none does."""
     own = state.run_indexes[run.job]
-    if state.schema >= 7 and holds.can_pass(state, own, run):
+    if state.schema >= schemas.PASSES_HELD_PARENTS and holds.can_pass(state, own, run):
         return ""
     if own.held >= (most := min(own.max_held or STARTED_MAX, STARTED_MAX)):
         return f"job {run.job} is at its concurrency limit of {most}"
@@ -69,7 +70,11 @@ def is_crowded(state: State, job: str) -> bool:
     it instead of creating more runs.
     """
     own = state.run_indexes[job].children
-    if state.schema < 7 or own is None or len(own.pending) + len(own.active) == own.held:
+    if (
+        state.schema < schemas.BOUNDED_PARENTS
+        or own is None
+        or len(own.pending) + len(own.active) == own.held
+    ):
         return False
     return capacity.must_coalesce(state, namespace_of(job))
 
@@ -168,7 +173,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         label, origin, first = _label(parent, family, index), shared, stage
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
-            if host is None and (parent.hand_retry_count or state.schema < 7):
+            if host is None and (parent.hand_retry_count or state.schema < schemas.ROSTER_CHANGES):
                 # A manual retry creates no child for a host that has left the roster. The parent's
                 # final `reason` reports how many hosts left.
                 continue
@@ -238,7 +243,11 @@ def end_children(state: State, command: EndChildren) -> Result:
     count = 0
     for name in command.runs:
         run = state.runs.get(name)
-        if run is not None and name in state.families.started and state.schema >= 7:
+        if (
+            run is not None
+            and name in state.families.started
+            and state.schema >= schemas.CANCELS_UNCREATED_CHILDREN
+        ):
             _cancel_uncreated(state, run, command.reason)
         if run is None or run.origin.child is None or checks.ended(run):
             continue
@@ -248,7 +257,7 @@ def end_children(state: State, command: EndChildren) -> Result:
             command.hand_over
             and not command.fail
             and hosts.is_on_schedule(run)
-            and state.schema >= 7
+            and state.schema >= schemas.COVERING_CHILDREN
         ):
             if hosts.heir_of(state, run) is None:
                 # The later child that was to cover this child's occurrences no longer waits on this

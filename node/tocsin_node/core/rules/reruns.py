@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import RerunTimes
 from tocsin_node.core.model import (
     SCHEDULED_CAUSES,
@@ -98,7 +98,11 @@ def remaining(state: State, change: int) -> list[RerunJob]:
 def params_refusal(state: State, name: str) -> Rejected | None:
     """Rejects a backfill of a job with a required parameter, as backfills use the defaults."""
     job = state.job(name)
-    if state.schema < 7 or job is None or not (param := params.required(job.template)):
+    if (
+        state.schema < schemas.CHECKED_PARAMS
+        or job is None
+        or not (param := params.required(job.template))
+    ):
         return None
     message = f"job {name} requires the parameter {param}; give it a default to backfill the job"
     return Rejected(Reason.PARAMS_CHANGED, message, {"job": name})
@@ -139,7 +143,7 @@ def reuse(state: State, change: int, run: Run) -> None:
     another run of that name. If the existing run did not count, the backfill's runs that need it
     would wait forever.
     """
-    if state.schema < 7 or change not in state.reruns:
+    if state.schema < schemas.REUSES_BACKFILL_RUNS or change not in state.reruns:
         return
     if checks.ended(run):
         _record(state, change, run)
@@ -187,7 +191,11 @@ def run_ended(state: State, run: Run) -> None:
     own = state.reruns.get(run.origin.rerun)
     if own is not None and not own.is_repair:
         _record(state, own.id, run)
-    if state.schema < 7 or run.cause not in SCHEDULED_CAUSES or state.jobs[run.job].deleted:
+    if (
+        state.schema < schemas.REPAIRS
+        or run.cause not in SCHEDULED_CAUSES
+        or state.jobs[run.job].deleted
+    ):
         return
     is_repaired = own is not None and own.is_repair
     for rerun in sorted(state.reruns.values(), key=lambda each: not each.is_repair):

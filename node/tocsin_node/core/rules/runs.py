@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.command import (
     NOTIFY_SCHEMA,
@@ -150,7 +150,7 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
     own, index = state.run_indexes[run.job], state.index
     if own.active and state.pauses:
         holds.make_way(state, own, run)
-    if state.schema >= 7:
+    if state.schema >= schemas.PARENT_DETAILS:
         family = replace(family, start_time_ms=state.time_ms)
     run = changed(
         run, state=RunState.LEASED, family=family, last_token=index, reason="", revision=index
@@ -543,7 +543,7 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
     is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
     if (is_split or run.origin.only) and not children.may_take(state, run, spec):
         return Reason.PARTS_CHANGED
-    if state.schema < 7:
+    if state.schema < schemas.CHECKED_PARAMS:
         return None
     if not params.fits(run, spec):
         return Reason.PARAMS_CHANGED
@@ -555,7 +555,11 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
 def _current_origin(state: State, run: Run) -> Origin:
     """Returns a run's `origin` with its arguments updated to the job's current definition."""
     job = state.jobs[run.job]
-    if state.schema < 7 or run.payload is None or run.version == job.version:
+    if (
+        state.schema < schemas.CURRENT_DEFAULT_ARGS
+        or run.payload is None
+        or run.version == job.version
+    ):
         return run.origin
     return params.with_current_args(run, state.spec_of(run), job.spec)
 
@@ -701,7 +705,7 @@ def _count_streak(state: State, run: Run) -> int:
     """
     if run.state is RunState.SUCCEEDED:
         return state.streaks.pop(run.job, 0)
-    if run.state is not _FAILED or state.schema < 6:
+    if run.state is not _FAILED or state.schema < schemas.FAILURE_STREAKS:
         return 0
     streak = state.streaks[run.job] = state.streaks.get(run.job, 0) + 1
     return streak
@@ -712,7 +716,7 @@ def history_step(state: State, job: str) -> list[str]:
 
     There are at most `HISTORY_STEP` of them. Before schema 5, all the job's runs are returned.
     """
-    most = HISTORY_STEP if state.schema >= 5 else None
+    most = HISTORY_STEP if state.schema >= schemas.DELETES_IN_STEPS else None
     return list(itertools.islice(state.runs_by_job.get(job, ()), most))
 
 

@@ -9,7 +9,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.access import AccessEvent
 from tocsin_node.core.command import EndSessions, SignIn
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -44,7 +44,9 @@ def sign_in(state: State, command: SignIn) -> Result:
         ended.append(next(inactive, next(iter(own))))
         access.changed_index = state.index
     limit, total = stored.SESSIONS_MAX, len(store.sessions)
-    held = store.held[stored.holder(session)] if state.schema >= 7 else total
+    held = (
+        store.held[stored.holder(session)] if state.schema >= schemas.SHARED_FIXED_LIMITS else total
+    )
     if not (ended or total < limit or shares.room(limit=limit, total=total, held=held)):
         message = f"the cluster has reached its limit of {limit} sign-in sessions"
         return Rejected(Reason.QUOTA_EXCEEDED, message)

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, ScopeKind, ScopeLimits, namespace_of
 from tocsin_node.core.rules import holds
 from tocsin_node.core.silence import PauseTimes
@@ -44,7 +45,9 @@ def job_paused(state: State, job: Job, *, silent_until_ms: int) -> None:
 
 
 def job_resumed(state: State, job: Job) -> None:
-    if state.schema >= 7 and (job.template.finish_within_ms or job.name in state.pause_times):
+    if state.schema >= schemas.PAUSE_TIMES and (
+        job.template.finish_within_ms or job.name in state.pause_times
+    ):
         times = state.pause_times.get(job.name) or PauseTimes(job.name)
         state.pause_times[job.name] = resumed(times, state.time_ms)
 

@@ -9,6 +9,7 @@ late_events.py sends the kept events after the pause.
 
 from __future__ import annotations
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.silence import Recipient, Withheld
 from tocsin_node.core.store.state import State
@@ -62,7 +63,7 @@ class Backlog:
         """
         is_end = event.kind in ENDS
         must_wait = subscription.paused or (is_silent and not is_end)
-        if self._state.schema < 7 or event.kind not in _RELATED:
+        if self._state.schema < schemas.WITHHELD_EVENTS or event.kind not in _RELATED:
             return is_news and not must_wait
         if not (is_news or is_end):
             return False

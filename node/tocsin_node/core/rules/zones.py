@@ -14,6 +14,7 @@ from collections.abc import Container, Iterator
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import BeginTzdata, SetZones
 from tocsin_node.core.model import (
     CalendarSpec,
@@ -145,7 +146,7 @@ def _catches_up(state: State, command: BeginTzdata) -> bool:
     A repeat is allowed because rules that came from another shard can be of a different release.
     """
     is_again = command.before == command.release and bool(command.zones)
-    return state.schema >= 7 and is_again and not is_updating(state)
+    return state.schema >= schemas.REPEATS_ZONE_UPDATES and is_again and not is_updating(state)
 
 
 def is_updating(state: State) -> bool:

@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Iterator
 from operator import attrgetter
 
+from tocsin_node.core import schemas
 from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.access_log import EventLog
@@ -33,12 +34,17 @@ class AccessLog:
         if event.administrative:
             if self.admin_events.count >= EVENTS_MAX:
                 evicted = self.admin_events.evict_oldest()
-                self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
+                self.admin_evicted_sequence = (
+                    evicted.sequence if schema >= schemas.SEPARATE_ACCESS_LOGS else 0
+                )
             log = self.admin_events
         else:
             # A target with two slashes is a run, named `namespace/job/run`.
             log = runs if event.target.count("/") > 1 else definitions
-            if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
+            if (
+                schema < schemas.SEPARATE_ACCESS_LOGS
+                and definitions.count + runs.count >= EVENTS_MAX
+            ):
                 filled = [each for each in (definitions, runs) if each.count]
                 min(filled, key=lambda each: next(iter(each)).sequence).evict_oldest()
             elif log.count >= EVENTS_MAX:

@@ -14,6 +14,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import Limits, Request
 from tocsin_node.core.store.large_dict import keep_hashes
@@ -95,7 +96,7 @@ class Requests(dict[str, Request]):
         oldest_ms = request.time_ms - limits.request_retention_ms
         while self and self._drops_left > 0:
             first, too_many = self._oldest(), len(self) > limits.request_ids
-            if self[first].time_ms < oldest_ms or (too_many and schema < 6):
+            if self[first].time_ms < oldest_ms or (too_many and schema < schemas.FAIR_EVICTION):
                 self.floor_ms = max(self.floor_ms, self._drop(first))
             elif too_many:
                 self._evict(self.owners.largest())

@@ -21,6 +21,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -75,7 +76,11 @@ class ResultReader:
     def floor_ms(self) -> int:
         """The time after which an evicted run with no stored result must have succeeded."""
         state = self._state
-        return _floor_ms(state, self._job) if state.schema >= 6 else self._job.mark_time_ms
+        return (
+            _floor_ms(state, self._job)
+            if state.schema >= schemas.STORED_RESULTS
+            else self._job.mark_time_ms
+        )
 
     def for_ranges(self) -> Callable[[int, Range], RunState | None]:
         """Returns a faster version of `at`, which also takes the ledger range of the time."""
@@ -126,7 +131,11 @@ def failed_times(state: State, name: str) -> list[int]:
 
 def _inferred(state: State, job: Job, time_ms: int) -> RunState | None:
     """The result of a time that ran, and that has neither a run nor a stored result."""
-    return RunState.SUCCEEDED if state.schema >= 6 and time_ms > _floor_ms(state, job) else None
+    return (
+        RunState.SUCCEEDED
+        if state.schema >= schemas.STORED_RESULTS and time_ms > _floor_ms(state, job)
+        else None
+    )
 
 
 def _covering_result(state: State, job: Job, time_ms: int) -> RunState | None:
@@ -146,7 +155,11 @@ def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState
     Nothing is stored if `_covering_result` already returns `result`. Otherwise the result goes into
     `Results.covering`, where it is kept while the ledger has occurrences that the run covered.
     """
-    if state.schema < 7 or job.deleted or _covering_result(state, job, time_ms) is result:
+    if (
+        state.schema < schemas.REPAIRS
+        or job.deleted
+        or _covering_result(state, job, time_ms) is result
+    ):
         return
     ranges = state.ledger[job.name].ranges
     named = {kept.run for kept in ranges if kept.outcome is Outcome.COALESCED}
@@ -173,12 +186,12 @@ def begin_results(state: State) -> None:
 def rerun_ended(state: State, run: Run) -> None:
     """Records the result of a backfill's run, or of a run that was retried by hand."""
     time_ms = run.nominal_time_ms
-    if state.schema < 6 or time_ms is None:
+    if state.schema < schemas.STORED_RESULTS or time_ms is None:
         return
     if _is_again(run):
         # A run that was cancelled before it could start leaves the old result in place.
         # A failure replaces the old result even if the run never started.
-        is_failed = state.schema >= 7 and run.state is RunState.FAILED
+        is_failed = state.schema >= schemas.REPAIRS and run.state is RunState.FAILED
         if (run.last_token or is_failed) and state.ledger[run.job].range_at(time_ms) is not None:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
@@ -186,7 +199,7 @@ def rerun_ended(state: State, run: Run) -> None:
             _keep_covering_result(state, job, time_ms, before)
     elif not _was_skipped(state, run.job, time_ms):
         _store(state, run.job, time_ms, run.state)
-        if state.schema >= 7 and run.covers_count > 1:
+        if state.schema >= schemas.REPAIRS and run.covers_count > 1:
             _forget_covered(state, run)
 
 
@@ -196,7 +209,7 @@ def first_run_ended(state: State, run: Run) -> None:
     The last run to end decides, so this replaces the results that the backfill stored.
     """
     time_ms = run.nominal_time_ms
-    if state.schema < 7 or time_ms is None or _was_skipped(state, run.job, time_ms):
+    if state.schema < schemas.REPAIRS or time_ms is None or _was_skipped(state, run.job, time_ms):
         return
     if _stored(state, run.job, time_ms) is not None:
         _store(state, run.job, time_ms, run.state)
@@ -226,7 +239,7 @@ def run_evicted(state: State, run: Run) -> None:
     because such a success can be inferred.
     """
     time_ms = run.nominal_time_ms
-    if state.schema < 6 or time_ms is None or run.cause is Cause.CHILD:
+    if state.schema < schemas.STORED_RESULTS or time_ms is None or run.cause is Cause.CHILD:
         return
     if _is_again(run) or state.jobs[run.job].deleted:
         return

@@ -6,6 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import chain
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     Cause,
     Run,
@@ -92,7 +93,7 @@ def retain(state: State, own: RunIndex) -> None:
             retire_run(state, _oldest_after_partial(state, own))
             continue
         names = own.done or own.failed
-        if len(own.done) == 1 and own.failed and state.schema >= 5:
+        if len(own.done) == 1 and own.failed and state.schema >= schemas.KEEPS_NEWEST_RUN:
             # Keep the newest run, or a job that has recovered would still appear to fail.
             done, failed = (state.runs[next(reversed(each))] for each in (own.done, own.failed))
             if done.end_index > failed.end_index:
@@ -133,7 +134,7 @@ def drop_run(state: State, name: str) -> None:
     run = remove_run(state, name)
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
-    if state.schema >= 6:
+    if state.schema >= schemas.EVICTION_MARKS:
         retention, stage, namespace = state.retention, run.stage, name.partition("/")[0]
         if stage.end_index > retention.evicted.get(namespace, 0):
             retention.note_eviction(namespace, stage.end_index)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.core import snapshot
+from tocsin_node.core import schemas, snapshot
 from tocsin_node.core.model import Host, ScopeLimits, namespace_of, release_order
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
@@ -181,7 +181,7 @@ def _requests(state: State, transfer: Transfer, name: str, rows: Any) -> None:
             if index in transfer.new_ids and request.subject.count("/") == 1:
                 index = transfer.new_ids[index]
             subject = request.subject
-            if state.schema >= 7 and (swept := Sweep.read(subject)).done:
+            if state.schema >= schemas.MARKS_COPIED_SWEEPS and (swept := Sweep.read(subject)).done:
                 subject = dataclasses.replace(swept, is_copy=True).words()
             requests.load([id_], iter([replace(request, index=index, subject=subject)]))
 

@@ -12,6 +12,7 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
+from tocsin_node.core import schemas
 from tocsin_node.core.access import (
     SIGNED_IN_PREFIX,
     TOKEN_ID_LENGTH,
@@ -77,7 +78,11 @@ class AccessService(SignInCalls):
         if any(map(_needs_schema_6, request.principals)):
             self._require_schema(6)
         # Before schema 6 there are no bindings.
-        prunes = request.prune and request.prune_bindings and self._replica.state.schema >= 6
+        prunes = (
+            request.prune
+            and request.prune_bindings
+            and self._replica.state.schema >= schemas.BINDINGS
+        )
         command = commands.ApplyAccess(
             key,
             *body,

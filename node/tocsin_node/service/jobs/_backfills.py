@@ -13,6 +13,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
+from tocsin_node.core import schemas
 from tocsin_node.core.command import Command
 from tocsin_node.core.model import BulkOperation, Cause, Job, RunState, WideKind
 from tocsin_node.core.rerun import RerunJob
@@ -191,7 +192,7 @@ class Backfills(ServiceBase):
                 jobs.update(part.job for part in state.reruns[change.id].jobs)
             if change is None and not any(map(caller.operates, jobs)):
                 return Known(self._newest(name, caller))
-            if change is None or state.schema >= 7:
+            if change is None or state.schema >= schemas.CANCELS_ENDED_BACKFILLS:
                 downstream = sorted(filter(caller.operates, jobs - {name}))
                 return commands.CancelBackfills(key, name, tuple(downstream))
             # `EndBackfill` cancels the runs of every job in the backfill, so the caller must be an

@@ -20,7 +20,7 @@ from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, due, fan_out, params, refuse_field
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine, shares
+from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Job, Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
@@ -320,7 +320,11 @@ class Triggers(ServiceBase):
         delay_ms, at_time_ms = when or (0, 0)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         job = self._replica.state.job(name)
-        if job and (trigger.args or trigger.default_args) and self._replica.state.schema >= 7:
+        if (
+            job
+            and (trigger.args or trigger.default_args)
+            and self._replica.state.schema >= schemas.CURRENT_DEFAULT_ARGS
+        ):
             names = params.default_args(job.payload, payload, trigger.default_args, trigger.args)
             command = replace(command, default_args=names)
         if job is not None and (has_input or job.template.params):

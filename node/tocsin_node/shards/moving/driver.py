@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
-from tocsin_node.core import transfer
+from tocsin_node.core import schemas, transfer
 from tocsin_node.core.command import (
     AbortDeparture,
     ActivateArrival,
@@ -281,7 +281,7 @@ class Driver(LeaderLoop):
     async def _purge(self, departure: Departure) -> None:
         """Takes one step. It names the next jobs, so that no replica has to scan for them."""
         state, names = self._site.state, list[str]()
-        if state.schema >= 7:
+        if state.schema >= schemas.MOVES_IN_STEPS:
             if self._unpurged[0] != departure.epoch:
                 self._unpurged = departure.epoch, await self._jobs_of(departure.namespaces)
             names = self._unpurged[1][departure.namespaces[departure.purged_count]]

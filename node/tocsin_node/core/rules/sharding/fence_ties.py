@@ -20,6 +20,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from tocsin_node.core import schemas
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import DEFAULT_NAMESPACE, Fence, ScopeKind, namespace_of
@@ -78,7 +79,7 @@ def earlier_users(state: State, fence: Fence, run: str) -> tuple[tuple[str, int]
     The value lists the other namespaces that have advanced the fence, each with the time at which
     its advance expires.
     """
-    if state.schema < 7 or state.access.enabled:
+    if state.schema < schemas.FENCE_TIES or state.access.enabled:
         return ()
     left_out = namespace_of(run), _named(fence.resource)
     return tuple(each for each in _users(state, fence) if each[0] not in left_out)[-EARLIER_MAX:]
@@ -115,7 +116,7 @@ def pins(state: State) -> Iterator[Pin | None]:
     for fence in () if state.access.enabled else list(state.fences.values()):
         keeper = _named(fence.resource)
         if state.sharding.holds(keeper) and not state.jobs_by_namespace.get(keeper):
-            is_movable = state.schema >= 7 and bool(_NAMESPACE.fullmatch(keeper))
+            is_movable = state.schema >= schemas.FENCE_TIES and bool(_NAMESPACE.fullmatch(keeper))
             for user, _ in _users(state, fence):
                 yield Pin(user, fence.resource, is_movable)
         yield None
@@ -181,7 +182,7 @@ def ties(state: State) -> Iterator[Tie | None]:
     Also yields None at intervals, so that the caller can let other tasks run.
     """
     yield from overlaps(state.access.namespaces.values())
-    if state.schema >= 7:
+    if state.schema >= schemas.FENCE_TIES:
         yield from _handovers(state) if state.access.enabled else _shared_names(state)
     elif not state.access.enabled:
         used = {(_named(each.resource), namespace_of(each.run)) for each in state.fences.values()}

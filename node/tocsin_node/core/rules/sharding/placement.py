@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import (
     AdoptNamespace,
     ApplyJobs,
@@ -66,7 +67,11 @@ def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
     groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
     # Sort the namespaces so that all replicas choose the same shard. A replica that loaded a
     # snapshot may store the fences in another order.
-    users = sorted(set(fence_ties.inherited_from(state, namespace))) if state.schema >= 7 else []
+    users = (
+        sorted(set(fence_ties.inherited_from(state, namespace)))
+        if state.schema >= schemas.FENCE_TIES
+        else []
+    )
     for other in (*groups.get(namespace, ()), *users):
         if fence_ties.is_moving(state, other):
             return ownership.moving(other)

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import JoinHost, SetZones
 from tocsin_node.core.model import Host, ZoneRules
 from tocsin_node.core.rules import hosts, zones
@@ -21,7 +22,7 @@ from tocsin_node.core.store.state import State
 
 
 def host_rows(state: State) -> Mapping[str, Host]:
-    return state.roster.shared if state.schema >= 7 else {}
+    return state.roster.shared if state.schema >= schemas.SEEDED_SHARDS else {}
 
 
 def put_host(state: State, row: Host) -> None:
@@ -53,7 +54,9 @@ def remove_host(state: State, key: str) -> None:
 
 
 def release_rows(state: State) -> Mapping[str, str]:
-    return {"release": state.tzdata} if state.schema >= 7 and state.tzdata else {}
+    return (
+        {"release": state.tzdata} if state.schema >= schemas.SEEDED_SHARDS and state.tzdata else {}
+    )
 
 
 def put_release(state: State, release: str) -> None:
@@ -62,7 +65,7 @@ def put_release(state: State, release: str) -> None:
 
 
 def zone_rows(state: State) -> Mapping[str, ZoneRules]:
-    current = state.zones.items() if state.schema >= 7 else ()
+    current = state.zones.items() if state.schema >= schemas.SEEDED_SHARDS else ()
     return {key: ZoneRules(key, named, state.zone_rules[key, named]) for key, named in current}
 
 

@@ -1,0 +1,107 @@
+"""The schema from which each replicated behaviour applies.
+
+Old journals and mixed clusters need the earlier behaviour, so a rule compares `state.schema` with
+one of these names. Each comment describes the behaviour before that schema. A released value never
+changes.
+"""
+
+# Release 0.2.0
+
+# Cron expressions had no extended syntax.
+EXTENDED_CRON = 5
+# A job's newest success could be evicted before its older failures.
+KEEPS_NEWEST_RUN = 5
+# One entry removed all runs of a deleted job.
+DELETES_IN_STEPS = 5
+# A batch of cancellations was never shortened.
+CANCELS_IN_PARTS = 5
+
+# Release 0.3.0
+
+# A member could be too old for today's placement of run logs.
+RUN_LOG_PLACEMENT = 6
+# Not every entry dropped expired fences.
+FENCES_EXPIRE_EACH_ENTRY = 6
+# A time's result was lost with its run.
+STORED_RESULTS = 6
+# Pruning a principal revoked its tokens at once.
+SUSPENDS_PRUNED_TOKENS = 6
+# There were no bindings for single sign-on.
+BINDINGS = 6
+# A full limit refused every namespace.
+FAIR_LIMITS = 6
+# The oldest record was evicted, whichever namespace held the most.
+FAIR_EVICTION = 6
+# Exports could not tell that runs had been evicted.
+EVICTION_MARKS = 6
+# Events about jobs and runs shared a limit, and evictions left no mark.
+SEPARATE_ACCESS_LOGS = 6
+# An `after` run did not have its upstream run's period.
+INHERITED_PERIODS = 6
+# An edit that did not grow the payload could exceed the payload limit.
+FREE_PAYLOAD_EDITS = 6
+# A full limit refused a trigger whose run already existed.
+FREE_REPEATED_TRIGGERS = 6
+# A full limit on pending runs dropped every event.
+RESERVED_NOTIFICATIONS = 6
+# Events had no period, and kept only the start of a long error.
+EVENT_DETAILS = 6
+# Failures in a row were not counted.
+FAILURE_STREAKS = 6
+
+# Release 0.4.0
+
+# Some rules used the order of an index, which a restore changes.
+STORED_ORDER = 7
+# Two upstream runs could produce one name.
+UNIQUE_AFTER_NAMES = 7
+# A backfill retried a run that had missed its start deadline.
+REPLACES_LAPSED_RUNS = 7
+# A backfill ignored a run that an earlier one had created under its name.
+REUSES_BACKFILL_RUNS = 7
+# There were no repairs, and a covered time had no result of its own.
+REPAIRS = 7
+# Cancelling an active backfill left the runs of earlier ones.
+CANCELS_ENDED_BACKFILLS = 7
+# Backfills and retries did not check the job's current parameters.
+CHECKED_PARAMS = 7
+# A retry with the current definition kept the old default arguments.
+CURRENT_DEFAULT_ARGS = 7
+# One team could fill a fixed limit, or a shared one in a single step.
+SHARED_FIXED_LIMITS = 7
+# A held parent run blocked the later runs of its job.
+PASSES_HELD_PARENTS = 7
+# Parent runs started although their namespace had too many pending runs.
+BOUNDED_PARENTS = 7
+# A parent run ignored hosts that had left the roster or its selector.
+ROSTER_CHANGES = 7
+# A child's result did not count for the parent runs that it covered.
+COVERING_CHILDREN = 7
+# Cancelling children left those that were not yet created.
+CANCELS_UNCREATED_CHILDREN = 7
+# A parent run had no start time, and did not name its failed children.
+PARENT_DETAILS = 7
+# A `recovered` event did not list the times that still failed.
+FAILED_TIMES_IN_EVENTS = 7
+# Events were not kept during a pause.
+WITHHELD_EVENTS = 7
+# The end of a pause was not recorded.
+PAUSE_TIMES = 7
+# A missed deadline could be reported again.
+REPORTS_DEADLINE_ONCE = 7
+# An evicted Kubernetes pod always cost an attempt.
+EVICTION_IS_DRAIN = 7
+# Zones could not be updated again within one tzdata release.
+REPEATS_ZONE_UPDATES = 7
+# A new shard got neither the roster nor the zone rules.
+SEEDED_SHARDS = 7
+# Placement and moves ignored a fence's earlier users.
+FENCE_TIES = 7
+# Entries scanned the state to seal and purge a move.
+MOVES_IN_STEPS = 7
+# Verifying an arrival did not return the target shard's time.
+ARRIVAL_TIME = 7
+# A moved bulk request was not marked as a copy.
+MARKS_COPIED_SWEEPS = 7
+# A shard could not tell that a call was one part of a larger one.
+CALLS_IN_PARTS = 7
