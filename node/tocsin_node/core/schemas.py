@@ -105,3 +105,5 @@ ARRIVAL_TIME = 7
 MARKS_COPIED_SWEEPS = 7
 # A shard could not tell that a call was one part of a larger one.
 CALLS_IN_PARTS = 7
+
+# Release 0.5.0

@@ -23,7 +23,7 @@ OLDEST_SNAPSHOT_VERSION = 5  # the first released version; never raise it, as ol
 SNAPSHOT_VERSION = 5
 # Identifies the exact encoding that this release gives a state. Two nodes compare digests of their
 # state only if they have the same `FORM`, because equal states may otherwise differ in bytes.
-FORM = 7
+FORM = 8
 
 _T = TypeVar("_T")
 
