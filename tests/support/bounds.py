@@ -1,0 +1,258 @@
+"""Lowers the fixed bounds of `core/`, so that short histories reach them, and counts the crossings.
+
+    with lowered() as crossed:
+        ...
+    print(report(crossed))
+    assert not never_crossed(crossed)
+
+A bound is named by its module below `tocsin_node.core` and its constant. Every number that a module
+of `core/` defines is in `BOUNDS` or in `EXEMPT` (tests/core/test_bounds.py).
+"""
+
+import functools
+import importlib
+import re
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+from unittest.mock import patch
+
+import tocsin_node
+from tests.support import crossings
+
+CORE = "tocsin_node.core."
+ROOT = Path(tocsin_node.__file__).parent
+
+
+class Bound(NamedTuple):
+    """A bound's low value.
+
+    Crossings are found automatically where the constant is used in a comparison, a slice, `islice`,
+    `min` or the step of a `range`. For any other use, name a function `at` whose return the
+    expression `when` is evaluated. `at` is `function` in the bound's module, or `module:function`.
+    """
+
+    low: int
+    at: str = ""
+    when: str = ""
+
+
+def _shared(low, resource):
+    when = f"resource is shares.{resource} and total + added > limit"
+    return Bound(low, "limit_refusal", when)
+
+
+BOUNDS = {
+    "batch.BYTES_MAX": Bound(150),
+    "batch.COMMANDS_MAX": Bound(4),
+    "machine.IN_FLIGHT_MAX": Bound(1),
+    "model.CHILDREN_MAX": Bound(5),
+    "movement.MESSAGE_CHARS_MAX": Bound(20),
+    "movement.NAMESPACES_MAX": Bound(3),
+    "rules.access.PATTERNS_MAX": Bound(1),
+    "rules.access.RECORDS_MAX": Bound(8),
+    "rules.access.SESSIONS_PER_TOKEN_MAX": Bound(2),
+    "rules.all_namespaces._NAMED_MAX": Bound(1),
+    "rules.backfill.AT_ONCE_MAX": Bound(4),
+    "rules.bulk.ENDED_MAX": Bound(2),
+    "rules.capacity.BACKFILLS_MAX": _shared(2, "BACKFILLS"),
+    "rules.capacity.CALENDARS_MAX": _shared(2, "CALENDARS"),
+    "rules.children.COVERED_MAX": Bound(1),
+    "rules.children.FAILED_NAMES_MAX": Bound(2),
+    "rules.children.NAMES_CHARS_MAX": Bound(3),
+    "rules.children.REASON_CHARS_MAX": Bound(20),
+    "rules.dependants.DEPENDANTS_MAX": Bound(2, "refusal", "len(others) >= DEPENDANTS_MAX"),
+    "rules.dependants.LAST_PART_CHARS_MAX": Bound(20),
+    "rules.dependants.UPSTREAM_MAX": Bound(3),
+    "rules.eviction.OUTPUTS_DROPPED_MAX": Bound(1, "evict_outputs", "not left"),
+    "rules.eviction.SHELVED_MAX": Bound(4, "_victims", "shelved_left <= 0"),
+    "rules.eviction.SPARED_MAX": Bound(1, "_victims", "not spares_left"),
+    "rules.failed_times.LISTED_MAX": Bound(1),
+    "rules.holds.HELD_MAX": Bound(2),
+    "rules.hosts.ROSTER_MAX": Bound(7),
+    "rules.jobs.DELETED_RUNS_MAX": Bound(2),
+    "rules.lease.ATTEMPTS_KEPT": Bound(2),
+    "rules.lease.REFUSED_KEPT": Bound(1),
+    "rules.lease.RELEASES_MAX": Bound(1),
+    "rules.lease.RETRY_AFTER_MS_MAX": Bound(60_000),
+    "rules.limits.GATES_MAX": Bound(3),
+    "rules.notifications.ERROR_CHARS_MAX": Bound(400),
+    "rules.notifications.OUTBOX_MAX": Bound(3),
+    "rules.notifications.RESERVED": Bound(1),
+    "rules.notifications.SUBSCRIPTIONS_MAX": Bound(
+        2, "refusal", "len(others) >= SUBSCRIPTIONS_MAX"
+    ),
+    "rules.notifications.WAITING_MAX": Bound(4),
+    "rules.occurrences.QUEUE_ALL_MAX": Bound(3),
+    "rules.overdue._SEARCHED_MAX": Bound(2),
+    "rules.params._BRACKETS_MAX": Bound(4),
+    "rules.parents.STARTED_MAX": Bound(3),
+    "rules.parents.STEP": Bound(2),
+    "rules.repairs.AT_ONCE": Bound(2),
+    "rules.reruns.KEPT_PER_NAMESPACE": Bound(2),
+    "rules.runs.CHECKPOINT_BYTES_MAX": Bound(64),
+    "rules.runs.HISTORY_STEP": Bound(2, "drop_if_gone", "first is not None and name in state.jobs"),
+    "rules.sharding.exclusive.TIMEOUT_MS_MAX": Bound(60_000),
+    "rules.sharding.fence_ties.EARLIER_MAX": Bound(1),
+    "rules.sharding.halts.HALTS_MAX": Bound(1),
+    "rules.sharding.old_workers.BATCH_MAX": Bound(2),
+    "rules.sharding.old_workers.QUEUES_MAX": Bound(2),
+    "rules.sharding.placement.PLACEMENTS_MAX": Bound(4),
+    "rules.sharding.removed_logs.KEPT_MAX": Bound(
+        3, "keep_events", "sum(part.count for part in parts) == KEPT_MAX"
+    ),
+    "rules.sign_ins.SWEPT_PER_SIGN_IN": Bound(1),
+    "rules.silence.CATCH_UP_MS_MAX": Bound(30_000),
+    "rules.splitting.FREE_RUNS": Bound(1),
+    "rules.splitting.PART_RUNS": Bound(2),
+    "rules.summaries.ERROR_CHARS_MAX": Bound(20),
+    "rules.summaries.EVENTS_MAX": Bound(3, "join", "not behind and len(events) >= EVENTS_MAX"),
+    "rules.summaries.EVENTS_MAX_BEHIND": Bound(
+        2, "join", "behind and len(events) >= EVENTS_MAX_BEHIND"
+    ),
+    "rules.summaries.FULL_SUMMARIES_MAX": Bound(2),
+    "rules.summaries._SEARCHED_MAX": Bound(1),
+    "rules.teams.LIFETIME_MAX_MS": Bound(86_400_000),
+    "rules.teams.PRINCIPALS_MAX": Bound(2),
+    "rules.teams.RECORDS_MAX": Bound(6),
+    "rules.teams.SESSIONS_PER_TOKEN_MAX": Bound(
+        1, "rules.access:open_session", "team_of(token.principal) and len(siblings) >= most"
+    ),
+    "rules.teams.STORED_TOKENS_MAX": Bound(3),
+    "rules.teams.TOKENS_MAX": Bound(2),
+    "rules.zones.RULES_BYTES_MAX": Bound(4_096),
+    "rules.zones.RULES_MAX": Bound(2),
+    "rules.zones.ZONES_MAX": Bound(2),
+    "sharding.SHARDS_MAX": Bound(3),
+    "snapshot.writing.BLOCK_ROWS": Bound(8),
+    "snapshot.writing.CHUNK_BYTES": Bound(1_024),
+    "snapshot.writing.CHUNK_ROWS": Bound(4),
+    "snapshot.writing.COPIED_AT_ONCE": Bound(10),
+    "store.access.EVENTS_MAX": Bound(5),
+    "store.access_log.CHUNK_EVENTS": Bound(2),
+    "store.alerts.CAUSE_LENGTH_MAX": Bound(20),
+    "store.due.HEAD_STEP": Bound(2),
+    "store.due.SECONDS_PROBED": Bound(2),
+    "store.due.STALE_MIN": Bound(1),
+    "store.due.WALK_STEP": Bound(2),
+    "store.feed.RECENT_MAX": Bound(20),
+    "store.fences.FENCES_DROPPED_MAX": Bound(1, "drop_expired", "not self._drops_left"),
+    "store.fences.FENCE_ENDS_SPARE": Bound(0),
+    "store.interning.SHARED_MAX": Bound(4),
+    "store.ledger.RANGES_MAX": Bound(4),
+    "store.ledger.SPANS_MAX": Bound(2),
+    "store.moves.HISTORY_MAX": Bound(1),
+    "store.pruned_heap.STEP": Bound(2),
+    "store.ranking._STALE_SPARE": Bound(0),
+    "store.requests.FLOORS_MAX": Bound(1),
+    "store.requests.REQUESTS_DROPPED_MAX": Bound(1, "remember", "not self._drops_left"),
+    "store.retention.NAMESPACES_MAX": Bound(1),
+    "store.retention.RESULTS_MAX": Bound(4),
+    "store.sign_ins.SESSIONS_MAX": Bound(3, "rules.sign_ins:sign_in", "total >= limit"),
+    "store.sorted_ints.CHUNK_SIZE": Bound(2),
+    "store.state.RUNS_DROPPED_MAX": Bound(2, "end_entry", "self.run_drops_left <= 0"),
+    "store.state.TERMS_MAX": Bound(2, "begin_term", "len(self.terms) == TERMS_MAX"),
+    "store.timers.STALE_MIN": Bound(0, "add", "len(self._heap) >= 2 * stored + STALE_MIN"),
+    "transfer.exporting.PIECE_BYTES": Bound(1_024),
+    "transfer.exporting.SCAN_STEP": Bound(3),
+    "transfer.exporting.UNIT_BYTES": Bound(256),
+    "transfer.exporting.UNIT_ROWS": Bound(2),
+    "transfer.installing.STEP_BYTES": Bound(1_024),
+    "transfer.installing.STEP_ROWS": Bound(5),
+    "transfer.purging.STEP_RECORDS": Bound(5),
+}
+
+# The numbers that are not bounds, by reason. `*` matches any text.
+EXEMPT = {
+    "a version": [
+        "schemas.*",
+        "*SCHEMA",
+        "snapshot.layout.*",
+        "machine._KEEPS_RULES",
+        "rules.runs._RETRIES_WHEN_DUE",
+    ],
+    "a unit": ["model.DAY_MS", "model.SECOND_MS"],
+    "a marker": [
+        "rules.capacity.UNLIMITED",
+        "sharding.HOME",
+        "store.ledger.SHARED",
+        "store.ranking._UNRANKED",
+    ],
+    "part of a format": ["*._WIDTH", "access.TOKEN_ID_LENGTH", "transfer.exporting.LENGTH_BYTES"],
+    "a duration, which a test passes by moving its clock": [
+        "rules.access.*_MS",
+        "rules.needs._CLOCK_CHANGE_MS",
+        "rules.sharding.old_workers.*_MS",
+        "rules.silence.CATCH_UP_MS",
+        "rules.teams.CLOCK_SLACK_MS",
+    ],
+    "spreads values, and limits nothing": [
+        "rules.retry._JITTER_PERMILLE",
+        "store.run_index.FINISHED_SHIFT",
+        "store.versions.PARTS",
+    ],
+}
+
+_IMPORT = re.compile(r"^from (tocsin_node[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE)
+_CONSTANT = re.compile(r"\b([A-Z_]+)\b(?: as (\w+))?")
+
+
+@contextmanager
+def lowered(bounds=BOUNDS):
+    """Lowers bounds wherever they were imported, and yields a `Counter` of their crossings.
+
+    Args:
+        bounds: names from `BOUNDS`, or a dict from such names to values of your own.
+    """
+    chosen = bounds if isinstance(bounds, Mapping) else {name: BOUNDS[name] for name in bounds}
+    crossed = Counter(dict.fromkeys(chosen, 0))
+    # Import every user first. A module that is imported later would keep the low value.
+    users = {name: list(_users(*(CORE + name).rsplit(".", 1))) for name in chosen}
+    with ExitStack() as stack:
+        for name, value in chosen.items():
+            for module, alias in users[name]:
+                stack.enter_context(patch.object(module, alias, getattr(value, "low", value)))
+        probes = [probe for name in chosen for probe in _probes(name, users[name])]
+        stack.enter_context(crossings.counted(probes, crossed))
+        yield crossed
+
+
+def never_crossed(crossed):
+    return sorted(name for name, count in crossed.items() if not count)
+
+
+def report(crossed):
+    return "\n".join(f"{count:>10,}  {name}" for name, count in sorted(crossed.items()))
+
+
+def _probes(name, users):
+    bound = BOUNDS[name]
+    if bound.at:
+        module, _, function = bound.at.rpartition(":")
+        module = importlib.import_module(CORE + module) if module else users[0][0]
+        return [crossings.AtReturn(name, module, function, bound.when)]
+    return [crossings.AtUses(name, *user) for user in users if user[0].__name__.startswith(CORE)]
+
+
+def _users(module, constant):
+    """Yields each module that has the constant, and its name there."""
+    yield importlib.import_module(module), constant
+    for user, alias in _importers().get((module, constant), ()):
+        if not user.startswith("tests.") or user in sys.modules:
+            yield from _users(user, alias)
+
+
+@functools.cache
+def _importers():
+    found = {}
+    for root in ROOT, Path(__file__).parents[1]:
+        for path in sorted(root.rglob("*.py")):
+            user = ".".join(path.relative_to(root.parent).with_suffix("").parts)
+            for module, names in _IMPORT.findall(path.read_text()):
+                for name, alias in _CONSTANT.findall(names):
+                    users = found.setdefault((module, name), [])
+                    users.append((user.removesuffix(".__init__"), alias or name))
+    return found
