@@ -49,6 +49,10 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "PauseJobRequest": ("silent",),
         "PauseQueueRequest": ("silent",),
     },
+    8: {
+        "UpdateJobRequest": ("keep_paused_times",),
+        "ApplyJobsRequest": ("keep_paused_times",),
+    },
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

@@ -23,6 +23,10 @@ class Stall:
         runs: The names of up to 5 of them.
         since_time: When the first of them was due, or when the upstream job failed.
         blocked_by: The failed or cancelled run that is the root cause, if it is still kept.
+        repair_from_time, repair_to_time: The period to repair, if a repair of `subject` removes the
+            cause.
+        repairs_failure: The first time to repair failed, and was not just cancelled, skipped or
+            missed.
     """
 
     kind: str
@@ -33,6 +37,9 @@ class Stall:
     runs: tuple[str, ...] = ()
     since_time: datetime | None = None
     blocked_by: str = ""
+    repair_from_time: datetime | None = None
+    repair_to_time: datetime | None = None
+    repairs_failure: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

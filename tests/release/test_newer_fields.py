@@ -13,6 +13,9 @@ from tocsin_node.service import newer_fields
 # Fields that an older leader may ignore, by the reason.
 EXEMPT = {
     "output only": """
+        Job.paused_by Job.skipped_from_time Job.skipped_to_time Queue.paused_by
+        Queue.earlier_resume_time Queue.earlier_pause_note
+        Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
         Stall.blocked_by
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
@@ -39,6 +42,7 @@ EXEMPT = {
         TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
         TriggerJobLaterRequest.default_args
     """,
+    "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
         RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline

@@ -10,6 +10,7 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
+from tocsin import _older_messages
 from tocsin._convert.common import (
     from_duration,
     from_enum,
@@ -38,10 +39,11 @@ from tocsin.types import (
     MisfirePolicy,
     Notify,
     OverlapPolicy,
+    PauseCause,
     RetryPolicy,
     RunState,
 )
-from tocsin.v1 import job_pb2, run_pb2
+from tocsin.v1 import job_pb2, queue_pb2, run_pb2
 
 DEFAULT_NAMESPACE = "default"  # for names without a namespace
 DEFINITIONS_KEPT = 4_096  # in each cache of encoded definitions
@@ -196,6 +198,9 @@ def from_job(message: job_pb2.Job) -> Job:
         etag=message.etag,
         paused=message.paused,
         pause_note=message.pause_note,
+        paused_by=_pause_cause(message),
+        skipped_from_time=optional_time(message, "skipped_from_time"),
+        skipped_to_time=optional_time(message, "skipped_to_time"),
         next_fire_time=optional_time(message, "next_fire_time"),
         create_time=optional_time(message, "create_time"),
         update_time=optional_time(message, "update_time"),
@@ -317,6 +322,12 @@ def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:
     if policy.max_backoff is not None:
         message.max_backoff.CopyFrom(wire_duration(policy.max_backoff))
     return message
+
+
+def _pause_cause(message: job_pb2.Job) -> PauseCause | None:
+    if message.paused_by:
+        return from_enum(queue_pb2.PauseCause, message.paused_by, PauseCause)
+    return _older_messages.job_pause_cause(message.pause_note) if message.paused else None
 
 
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:

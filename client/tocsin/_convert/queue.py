@@ -1,13 +1,16 @@
-"""Converts a queue to its message."""
+"""Converts a queue to and from its message."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+from tocsin import _older_messages
 from tocsin._convert.common import (
     to_enum,
     wire_duration,
 )
+from tocsin._convert.reader import read
 from tocsin.types import Queue, QueueKind
 from tocsin.v1 import queue_pb2
 
@@ -31,3 +34,10 @@ def to_queue(queue: Queue) -> queue_pb2.Queue:
         if queue.rate_limit.interval is not None:
             message.rate_limit.interval.CopyFrom(wire_duration(queue.rate_limit.interval))
     return message
+
+
+def from_queue(message: queue_pb2.Queue) -> Queue:
+    queue = read(Queue, message)
+    if queue.paused and queue.paused_by is None:
+        return replace(queue, **_older_messages.queue_pause(queue.pause_note)._asdict())
+    return queue

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from datetime import datetime
 
 from tocsin import _convert
+from tocsin._convert.queue import from_queue
 from tocsin._transport.retry import new_request_id
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._later import pause_end
@@ -39,7 +40,7 @@ class QueueCalls(ServiceCalls):
         )
         async for page in self._pages(lambda s: s.queues.ListQueues, request):
             for queue in page.queues:
-                yield _convert.read(Queue, queue)
+                yield from_queue(queue)
 
     async def get_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, stale_ok: bool = False
@@ -49,7 +50,7 @@ class QueueCalls(ServiceCalls):
             kind=_convert.to_queue_kind(kind), name=name, stale_ok=stale_ok
         )
         response = await self._pool.call(lambda s: s.queues.GetQueue, request, within=self.timeout)
-        return _convert.read(Queue, response.queue)
+        return from_queue(response.queue)
 
     async def set_queue(
         self, queue: Queue, *, request_id: str | None = None, validate_only: bool = False
@@ -74,7 +75,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.UpdateQueue, request, within=self.timeout
         )
-        return _convert.read(Queue, response.queue)
+        return from_queue(response.queue)
 
     async def pause_queue(
         self,
@@ -113,7 +114,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.PauseQueue, request, within=self.timeout
         )
-        return _convert.read(Queue, response.queue)
+        return from_queue(response.queue)
 
     async def resume_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, request_id: str | None = None
@@ -127,7 +128,7 @@ class QueueCalls(ServiceCalls):
         response = await self._pool.call(
             lambda s: s.queues.ResumeQueue, request, within=self.timeout
         )
-        return _convert.read(Queue, response.queue)
+        return from_queue(response.queue)
 
     async def delete_queue(
         self,

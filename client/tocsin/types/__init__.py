@@ -19,6 +19,7 @@ from tocsin.params import Param
 from tocsin.schedule import Schedule
 from tocsin.types._enums import (
     OverlapPolicy,
+    PauseCause,
     MisfirePolicy,
     AfterCondition,
     RunState,
@@ -99,6 +100,7 @@ __all__ = [
     "OccurrenceResult",
     "OverlapPolicy",
     "Part",
+    "PauseCause",
     "Preview",
     "ProcessExit",
     "Queue",

@@ -41,6 +41,28 @@ class MisfirePolicy(enum.StrEnum):
     SKIP = "SKIP"
 
 
+class PauseCause(enum.StrEnum):
+    """Who or what paused a job, queue or namespace.
+
+    Attributes:
+        UNKNOWN: A cause that is newer than this library.
+        PERSON: A person, or a program that acts for one.
+        FAILURES: `Job.pause_after_failures`.
+        CREATION: `Job.start_paused`.
+        SYNC: A sync, which could not delete the job because it had unfinished runs.
+        PRUNE: `tocsin job apply --prune`, for the same reason.
+        RESTORE: `tocsin restore --paused`.
+    """
+
+    UNKNOWN = "UNKNOWN"
+    PERSON = "PERSON"
+    FAILURES = "FAILURES"
+    CREATION = "CREATION"
+    SYNC = "SYNC"
+    PRUNE = "PRUNE"
+    RESTORE = "RESTORE"
+
+
 class AfterCondition(enum.StrEnum):
     """Which outcomes of an upstream run start the dependent job. ANY includes cancellation."""
 

@@ -19,6 +19,7 @@ from tocsin.types._enums import (
     EventKind,
     MisfirePolicy,
     OverlapPolicy,
+    PauseCause,
     RunState,
 )
 
@@ -243,6 +244,9 @@ class Job:
         etag: The log index of its last change. If not 0, `apply_job` fails when the job has
             changed.
         paused, pause_note: Output only. Set by `pause_job`.
+        paused_by: Output only. Who or what paused it. None if it is not paused.
+        skipped_from_time, skipped_to_time: Output only. The first and last nominal time that edits
+            have skipped during the current pause. `repair` runs them.
         next_fire_time: Output only. The next nominal time. None if there is none or the job is
             paused.
         create_time, update_time: Output only.
@@ -361,6 +365,9 @@ class Job:
     tolerate: int = 0
     host_wait: timedelta | None = None
     stop_on_failure: bool = False
+    paused_by: PauseCause | None = None
+    skipped_from_time: datetime | None = None
+    skipped_to_time: datetime | None = None
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

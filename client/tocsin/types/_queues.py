@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from tocsin.types._enums import (
+    PauseCause,
     QueueKind,
 )
 
@@ -37,6 +38,9 @@ class Queue:
         etag: The log index of its last change, or 0 if nothing is stored. If not 0, `set_queue`
             fails when the queue has changed.
         paused, pause_note, resume_time, silent: Output only. Set by `pause_queue`.
+        paused_by: Output only. PERSON or RESTORE. None if it is not paused.
+        earlier_resume_time, earlier_pause_note: Output only. The end and note of the pause that a
+            restore replaced, if it had an end.
         held_run_count: Output only. The number of leased runs.
         waiting_run_count: Output only. The number of runs that are waiting, for any reason.
         worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
@@ -54,6 +58,9 @@ class Queue:
     worker_count: int = 0
     resume_time: datetime | None = None
     silent: bool = False
+    paused_by: PauseCause | None = None
+    earlier_resume_time: datetime | None = None
+    earlier_pause_note: str = ""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", QueueKind(self.kind))

@@ -11,6 +11,7 @@ from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.rpc import status_pb2 as _status_pb2
+from tocsin.v1 import queue_pb2 as _queue_pb2
 from tocsin.v1 import run_pb2 as _run_pb2
 import builtins as _builtins
 import sys
@@ -399,6 +400,9 @@ class Job(_message.Message):
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
+    PAUSED_BY_FIELD_NUMBER: _builtins.int
+    SKIPPED_FROM_TIME_FIELD_NUMBER: _builtins.int
+    SKIPPED_TO_TIME_FIELD_NUMBER: _builtins.int
     PARAMS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -523,6 +527,8 @@ class Job(_message.Message):
     """Output only. The number of runs for those occurrences. It is lower if a run would cover several."""
     silent: _builtins.bool
     """Output only. The job's own pause is silent; see `PauseJobRequest.silent`."""
+    paused_by: _queue_pb2.PauseCause.ValueType
+    """Output only. Who or what paused the job. Unset if it is not paused, and by nodes before 0.5.0."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """At most 16. A job without schedules runs only on demand. A time that several schedules name is
@@ -673,6 +679,16 @@ class Job(_message.Message):
         """Output only. When the pause ends by itself. Unset if it does not."""
 
     @_builtins.property
+    def skipped_from_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. The first nominal time that edits have skipped during the current pause. For a
+        change with `validate_only`, the first that it would skip.
+        """
+
+    @_builtins.property
+    def skipped_to_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. The last such time."""
+
+    @_builtins.property
     def params(self) -> _containers.RepeatedCompositeFieldContainer[Global___Param]:
         """The values that an operator may set when triggering the job. At most 32, and 32 KiB in all. A
         job with a schedule or `after` needs a default for each. Not allowed with `notify`.
@@ -756,12 +772,15 @@ class Job(_message.Message):
         catchup_count: _builtins.int = ...,
         catchup_run_count: _builtins.int = ...,
         silent: _builtins.bool = ...,
+        paused_by: _queue_pb2.PauseCause.ValueType = ...,
+        skipped_from_time: _timestamp_pb2.Timestamp | None = ...,
+        skipped_to_time: _timestamp_pb2.Timestamp | None = ...,
         params: _abc.Iterable[Global___Param] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -981,6 +1000,9 @@ class Stall(_message.Message):
     RUNS_FIELD_NUMBER: _builtins.int
     SINCE_TIME_FIELD_NUMBER: _builtins.int
     BLOCKED_BY_FIELD_NUMBER: _builtins.int
+    REPAIR_FROM_TIME_FIELD_NUMBER: _builtins.int
+    REPAIR_TO_TIME_FIELD_NUMBER: _builtins.int
+    REPAIRS_FAILURE_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """`queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an edit),
     `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held` or `auto_paused`. Later releases
@@ -998,6 +1020,8 @@ class Stall(_message.Message):
     """
     blocked_by: _builtins.str
     """The failed or cancelled run that is the root cause, if it is still kept."""
+    repairs_failure: _builtins.bool
+    """The first time to repair failed, and was not just cancelled, skipped or missed."""
     @_builtins.property
     def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of up to 5 of them."""
@@ -1005,6 +1029,14 @@ class Stall(_message.Message):
     @_builtins.property
     def since_time(self) -> _timestamp_pb2.Timestamp:
         """When the first of them was due, or when the upstream job failed. Otherwise unset."""
+
+    @_builtins.property
+    def repair_from_time(self) -> _timestamp_pb2.Timestamp:
+        """If a repair of `subject` removes the cause, the first nominal time to repair."""
+
+    @_builtins.property
+    def repair_to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last nominal time to repair."""
 
     def __init__(
         self,
@@ -1017,10 +1049,13 @@ class Stall(_message.Message):
         runs: _abc.Iterable[_builtins.str] | None = ...,
         since_time: _timestamp_pb2.Timestamp | None = ...,
         blocked_by: _builtins.str = ...,
+        repair_from_time: _timestamp_pb2.Timestamp | None = ...,
+        repair_to_time: _timestamp_pb2.Timestamp | None = ...,
+        repairs_failure: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["since_time", b"since_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "since_time", b"since_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_by", b"blocked_by", "fix", b"fix", "kind", b"kind", "message", b"message", "run_count", b"run_count", "runs", b"runs", "since_time", b"since_time", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_by", b"blocked_by", "fix", b"fix", "kind", b"kind", "message", b"message", "repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "repairs_failure", b"repairs_failure", "run_count", b"run_count", "runs", b"runs", "since_time", b"since_time", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1500,6 +1535,7 @@ class UpdateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     RELATED_FIELD_NUMBER: _builtins.int
+    KEEP_PAUSED_TIMES_FIELD_NUMBER: _builtins.int
     allow_missing: _builtins.bool
     """Create the job if it does not exist."""
     request_id: _builtins.str
@@ -1508,6 +1544,10 @@ class UpdateJobRequest(_message.Message):
     """
     validate_only: _builtins.bool
     """Validate the request without changing anything. Default: false."""
+    keep_paused_times: _builtins.bool
+    """If the job is paused, leave the times that have come due to its resume, instead of skipping
+    them. If there are any, the schedules must not change. Default: false. Needs command schema 8.
+    """
     @_builtins.property
     def job(self) -> Global___Job:
         """Required. Replaces the whole definition of `job.name`. A non-zero etag must match the stored
@@ -1528,10 +1568,11 @@ class UpdateJobRequest(_message.Message):
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
         related: _abc.Iterable[Global___Job] | None = ...,
+        keep_paused_times: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "keep_paused_times", b"keep_paused_times", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1744,6 +1785,7 @@ class PauseJobRequest(_message.Message):
     HOLD_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
+    PAUSED_BY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     note: _builtins.str
@@ -1761,6 +1803,10 @@ class PauseJobRequest(_message.Message):
     """Notify no subscription of the job's problems during the pause. Those that remain after it are
     reported once. Needs `resume_time` and command schema 7. Pausing again replaces it.
     """
+    paused_by: _queue_pb2.PauseCause.ValueType
+    """PERSON, SYNC or PRUNE. The last two leave an existing pause as it is. Default: PERSON, unless
+    `note` is exactly the one that a sync or prune writes.
+    """
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
         """When the job resumes by itself, in the next 366 days. Default: never, also if an earlier pause
@@ -1776,10 +1822,11 @@ class PauseJobRequest(_message.Message):
         hold: _builtins.bool = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         silent: _builtins.bool = ...,
+        paused_by: _queue_pb2.PauseCause.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "name", b"name", "note", b"note", "request_id", b"request_id", "resume_time", b"resume_time", "silent", b"silent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "name", b"name", "note", b"note", "paused_by", b"paused_by", "request_id", b"request_id", "resume_time", b"resume_time", "silent", b"silent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2819,10 +2866,13 @@ class ApplyJobsRequest(_message.Message):
     JOBS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     COLUMNS_FIELD_NUMBER: _builtins.int
+    KEEP_PAUSED_TIMES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect. A retry must contain the same jobs in the same order.
     """
+    keep_paused_times: _builtins.bool
+    """As `UpdateJobRequest.keep_paused_times`, for each job."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """1 to 1,000 jobs, applied in order. A non-zero etag must match the stored one."""
@@ -2837,10 +2887,11 @@ class ApplyJobsRequest(_message.Message):
         jobs: _abc.Iterable[Global___Job] | None = ...,
         request_id: _builtins.str = ...,
         columns: Global___ApplyJobsRequest.Columns | None = ...,
+        keep_paused_times: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "jobs", b"jobs", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "jobs", b"jobs", "keep_paused_times", b"keep_paused_times", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

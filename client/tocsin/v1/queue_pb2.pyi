@@ -43,6 +43,46 @@ QUEUE_KIND_NAMESPACE: QueueKind.ValueType  # 2
 """All runs of a namespace's jobs, in any queue."""
 Global___QueueKind: _TypeAlias = QueueKind  # noqa: Y015
 
+class _PauseCause:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PauseCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PauseCause.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PAUSE_CAUSE_UNSPECIFIED: _PauseCause.ValueType  # 0
+    """It is not paused, or the cause is not given."""
+    PAUSE_CAUSE_PERSON: _PauseCause.ValueType  # 1
+    """A person, or a program that acts for one."""
+    PAUSE_CAUSE_FAILURES: _PauseCause.ValueType  # 2
+    """`Job.pause_after_failures`."""
+    PAUSE_CAUSE_CREATION: _PauseCause.ValueType  # 3
+    """`Job.start_paused`."""
+    PAUSE_CAUSE_SYNC: _PauseCause.ValueType  # 4
+    """A sync, which could not delete the job because it had unfinished runs."""
+    PAUSE_CAUSE_PRUNE: _PauseCause.ValueType  # 5
+    """`tocsin job apply --prune`, for the same reason."""
+    PAUSE_CAUSE_RESTORE: _PauseCause.ValueType  # 6
+    """`tocsin restore --paused`."""
+
+class PauseCause(_PauseCause, metaclass=_PauseCauseEnumTypeWrapper):
+    """Who or what paused a job, queue or namespace."""
+
+PAUSE_CAUSE_UNSPECIFIED: PauseCause.ValueType  # 0
+"""It is not paused, or the cause is not given."""
+PAUSE_CAUSE_PERSON: PauseCause.ValueType  # 1
+"""A person, or a program that acts for one."""
+PAUSE_CAUSE_FAILURES: PauseCause.ValueType  # 2
+"""`Job.pause_after_failures`."""
+PAUSE_CAUSE_CREATION: PauseCause.ValueType  # 3
+"""`Job.start_paused`."""
+PAUSE_CAUSE_SYNC: PauseCause.ValueType  # 4
+"""A sync, which could not delete the job because it had unfinished runs."""
+PAUSE_CAUSE_PRUNE: PauseCause.ValueType  # 5
+"""`tocsin job apply --prune`, for the same reason."""
+PAUSE_CAUSE_RESTORE: PauseCause.ValueType  # 6
+"""`tocsin restore --paused`."""
+Global___PauseCause: _TypeAlias = PauseCause  # noqa: Y015
+
 @_typing.final
 class Queue(_message.Message):
     """The limits and load of a queue or namespace."""
@@ -61,6 +101,9 @@ class Queue(_message.Message):
     WORKER_COUNT_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
+    PAUSED_BY_FIELD_NUMBER: _builtins.int
+    EARLIER_RESUME_TIME_FIELD_NUMBER: _builtins.int
+    EARLIER_PAUSE_NOTE_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -85,6 +128,10 @@ class Queue(_message.Message):
     """Output only. The number of connected workers that serve the queue. 0 for a namespace."""
     silent: _builtins.bool
     """Output only. The pause is silent; see `PauseQueueRequest.silent`."""
+    paused_by: Global___PauseCause.ValueType
+    """Output only. PERSON or RESTORE. Unset if it is not paused, and by nodes before 0.5.0."""
+    earlier_pause_note: _builtins.str
+    """Output only. The note of the pause that the restore replaced."""
     @_builtins.property
     def rate_limit(self) -> Global___RateLimit:
         """How fast runs are dispatched. Default: no limit."""
@@ -92,6 +139,10 @@ class Queue(_message.Message):
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
         """Output only. When the pause ends by itself. Unset if it does not."""
+
+    @_builtins.property
+    def earlier_resume_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. If a restore replaced a pause that had an end, that end."""
 
     def __init__(
         self,
@@ -108,10 +159,13 @@ class Queue(_message.Message):
         worker_count: _builtins.int = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         silent: _builtins.bool = ...,
+        paused_by: Global___PauseCause.ValueType = ...,
+        earlier_resume_time: _timestamp_pb2.Timestamp | None = ...,
+        earlier_pause_note: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["rate_limit", b"rate_limit", "resume_time", b"resume_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier_resume_time", b"earlier_resume_time", "rate_limit", b"rate_limit", "resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "silent", b"silent", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_pause_note", b"earlier_pause_note", "earlier_resume_time", b"earlier_resume_time", "etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "silent", b"silent", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

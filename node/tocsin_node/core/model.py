@@ -85,6 +85,17 @@ class AttemptOutcome(enum.StrEnum):
     CANCELLED = "CANCELLED"
 
 
+class PauseCause(enum.StrEnum):
+    """Who or what paused a job, queue or namespace."""
+
+    PERSON = "PERSON"
+    FAILURES = "FAILURES"
+    CREATION = "CREATION"
+    SYNC = "SYNC"
+    PRUNE = "PRUNE"
+    RESTORE = "RESTORE"
+
+
 class Outcome(enum.StrEnum):
     """The outcome of a nominal time in the ledger."""
 
@@ -431,6 +442,7 @@ class AlertState(Record, frozen=True):
     last_success_ms: int | None = None
     alert_time_ms: int | None = None  # when the current alert was raised; None if there is none
     alert_index: int = 0  # log index of the alert
+    is_done: Annotated[bool, Since(8)] = False  # the job's final run succeeded
 
 
 class Job(Record, frozen=True):
@@ -467,12 +479,13 @@ class Job(Record, frozen=True):
     def alert_due_ms(self) -> int | None:
         """When the job's alert is raised unless a run succeeds first.
 
-        None if the alert is already raised, or the job is deleted or has no `must_succeed_within`.
+        None if the alert is already raised, or the job is deleted, is done, or has no
+        `must_succeed_within`.
         """
-        if self.watch is None or self.watch.alert_time_ms is not None or self.deleted:
+        watch = self.watch
+        if watch is None or watch.alert_time_ms is not None or watch.is_done or self.deleted:
             return None
-        since_ms = self.watch.last_success_ms
-        since_ms = self.watch.from_ms if since_ms is None else since_ms
+        since_ms = max(watch.from_ms, watch.last_success_ms or 0)
         return since_ms + self.template.must_succeed_within_ms
 
     @property
@@ -493,7 +506,7 @@ class Job(Record, frozen=True):
 
 
 class Pause(Record, frozen=True):
-    """The options of a job's pause. Stored only if the pause ends by itself or is a hold.
+    """The cause and options of a job's pause. Not stored if every field has its default.
 
     An ordinary pause only stops the schedule. A hold also keeps waiting runs from starting.
     """
@@ -504,6 +517,10 @@ class Pause(Record, frozen=True):
     # The name of the newest run that an upstream job (`after`) created during the hold. Once too
     # many runs are waiting, further ones are merged into that run; see `cover` in rules/holds.py.
     newest: str = ""
+    cause: Annotated[PauseCause | None, Since(8)] = None  # None: see planning/pause_causes.py
+    is_automatic: Annotated[bool, Since(8)] = False  # `pause_after_failures` began the hold
+    # The first and last nominal time that edits have skipped during the pause.
+    skipped_ms: Annotated[tuple[int, int] | None, Since(8)] = None
 
 
 class FinishDeadline(Record, frozen=True):
@@ -916,6 +933,10 @@ class ScopeLimits(Record, frozen=True):
     until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed
     silent_until_ms: Annotated[int, Since(7)] = 0  # the end of its current or last silent pause
     resume_time_ms: Annotated[int, Since(7)] = 0  # when it was last resumed
+    cause: Annotated[PauseCause | None, Since(8)] = None  # None: see planning/pause_causes.py
+    # The end and note of the pause that a restore replaced with its own.
+    earlier_until_ms: Annotated[int, Since(8)] = 0
+    earlier_note: Annotated[str, Since(8)] = ""
 
 
 class Limits(Record, frozen=True):

@@ -107,3 +107,9 @@ MARKS_COPIED_SWEEPS = 7
 CALLS_IN_PARTS = 7
 
 # Release 0.5.0
+# Only its note showed why a job was paused, and an automatic hold replaced that note.
+PAUSE_CAUSES = 8
+# A pause did not record which of its times an edit had skipped.
+SKIPS_IN_PAUSES = 8
+# A job raised its `must_succeed_within` alert even after its final run had succeeded.
+NO_ALERT_WHEN_DONE = 8

@@ -12,6 +12,7 @@ from tocsin_node.core.model import (
     ByteLimits,
     Incident,
     Limits,
+    PauseCause,
     ScopeKind,
 )
 
@@ -53,6 +54,7 @@ class PauseGate(Command, frozen=True, tag=17):
     # For a pause: when it ends. For a resume: if not 0, resume only if the pause ends at this time.
     until_ms: Annotated[int, Since(6)] = 0
     silent: Annotated[bool, Since(7)] = False
+    cause: Annotated[PauseCause | None, Since(8)] = None
 
 
 class DeleteGate(Command, frozen=True, tag=18):

@@ -10,6 +10,7 @@ from tocsin_node.core.model import (
     INCIDENT_EVENTS,
     RELEASED_EVENTS,
     JobSpec,
+    PauseCause,
 )
 
 
@@ -65,6 +66,7 @@ class PauseJob(Command, frozen=True, tag=5):
     hold: Annotated[bool, Since(6)] = False
     until_ms: Annotated[int, Since(6)] = 0
     silent: Annotated[bool, Since(7)] = False
+    cause: Annotated[PauseCause | None, Since(8)] = None
 
 
 class ResumeJob(Command, frozen=True, tag=6):
