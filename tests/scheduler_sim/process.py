@@ -117,7 +117,7 @@ class Host:
         return int(self._world.now * 1_000 + 1e-3)
 
     def wall_ms(self):
-        return START_MS + self.elapsed_ms()
+        return START_MS + self._world.skipped_ms + self.elapsed_ms()
 
 
 @contextlib.contextmanager

@@ -45,6 +45,7 @@ class World:
 
     def __init__(self) -> None:
         self.now = 0.0
+        self.skipped_ms = 0  # wall time that has passed without any timer noticing
         self.events = 0
         self.current: Process | None = None
         self.left: list[asyncio.Task[Any]] = []  # what processes were at when they were killed

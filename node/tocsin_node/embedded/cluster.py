@@ -370,24 +370,8 @@ class EmbeddedCluster:
         if state.leases or not server.group.leadership.serves:
             return None
         now_ms = self.wall_ms()
-        instants = [
-            _next_due_ms(state, now_ms),
-            state.alerts.next_ms(),
-            state.timers.next_ms(),
-            server.group.hosts.next_ms,
-            server.group.incidents.next_ms,
-            server.group.dispatcher.permit_time_ms,
-        ]
-        for name in state.waiting:
-            run = state.runs[name]
-            instants.append(run.ready_time_ms)
-            if run.awaits_needs:
-                instants.append(needs.timeout_ms(state, run))
-            deadline_ms = rules.deadline_ms(state, run)
-            instants.append(None if deadline_ms is None else deadline_ms + 1)
-        later = (each for each in instants if each is not None and each > now_ms)
         end_ms = self._base_ms + int(self._advance.to_s * 1_000 + 1) if self._advance else now_ms
-        return min(later, default=end_ms)
+        return next_work_ms(server, now_ms) or end_ms
 
     def _has_due_work(self) -> bool:
         """Whether due work may still make progress before the wall clock advances.
@@ -415,6 +399,28 @@ class EmbeddedCluster:
         if self._settling[0] != index:
             self._settling = (index, self.loop.now)
         return self.loop.now - self._settling[1] >= SETTLE_S
+
+
+def next_work_ms(server: Server, now_ms: int) -> int | None:
+    """The next instant after now at which a leader has work to do, apart from its leases."""
+    state = server.group.replica.state
+    instants = [
+        _next_due_ms(state, now_ms),
+        state.alerts.next_ms(),
+        state.timers.next_ms(),
+        server.group.hosts.next_ms,
+        server.group.incidents.next_ms,
+        server.group.dispatcher.permit_time_ms,
+    ]
+    for name in state.waiting:
+        run = state.runs[name]
+        instants.append(run.ready_time_ms)
+        if run.awaits_needs:
+            instants.append(needs.timeout_ms(state, run))
+        deadline_ms = rules.deadline_ms(state, run)
+        instants.append(None if deadline_ms is None else deadline_ms + 1)
+    later = (each for each in instants if each is not None and each > now_ms)
+    return min(later, default=None)
 
 
 def _next_due_ms(state: State, now_ms: int) -> int | None:
