@@ -7,10 +7,10 @@ import time
 from tests.scheduler_sim.simulation import Violation, play
 
 
-def main(play, package, description):
+def main(play, package, description, seeds=2_000):
     parser = argparse.ArgumentParser(prog=f"python -m {package}", description=description)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--seeds", type=int, default=2_000, help="how many seeds")
+    parser.add_argument("--seeds", type=int, default=seeds, help="how many seeds")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one seed")
     arguments = parser.parse_args()
     if arguments.replay is not None:

@@ -64,7 +64,8 @@ class SchedulerSimCluster:
         for connection in list(self._sim.connections):
             if not silent and node.endpoint in (connection.node.endpoint, connection.endpoint):
                 connection.reset()
-        self._sim.later(restart_after, self._restart, node.id)
+        if restart_after is not None:
+            self._sim.later(restart_after, self._restart, node.id)
 
     def _start(self, node_id):
         node = self._build(node_id)
