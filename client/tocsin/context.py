@@ -308,7 +308,12 @@ class Control:
 
     @property
     def captures_logging(self) -> bool:
-        """Whether the attempt's `logging` records and printed text belong in its log."""
+        """Whether the attempt's `logging` records belong in its log."""
+        return False
+
+    @property
+    def captures_printing(self) -> bool:
+        """Whether what the attempt prints belongs in its log."""
         return False
 
     def remaining(self) -> float:
@@ -336,9 +341,9 @@ class Control:
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         """Adds to the attempt's log. Output that is `in_report` is uploaded only if necessary."""
 
-    def print(self, write: Callable[[str], object], text: str) -> None:
-        """Takes text that the handler printed. `write` sends text to the stream that it chose."""
-        write(text)
+    def print(self, write: Callable[[bytes], object], data: bytes, is_text: bool) -> None:
+        """Takes what the handler printed. `write` sends it to the stream that the handler chose."""
+        write(data)
 
     def field(self, name: str) -> object:
         """Computes a context field on its first use; see `lazy_context`."""

@@ -1,6 +1,7 @@
 """What handlers print reaches their own run logs and the worker's output, without secrets."""
 
 import asyncio
+import hashlib
 import io
 import logging
 import sys
@@ -12,6 +13,7 @@ import pytest
 import structlog
 
 from tests.worker import guest_handlers as handlers
+from tests.worker import printers
 from tocsin import Worker
 from tocsin.worker._attempt import Attempt
 from tocsin.worker._secrets import revealed
@@ -125,3 +127,48 @@ async def test_masking_keeps_a_structlog_event_renderable(serve, capfd):
 
     await serve(lambda worker: worker.add_handler("work", work))
     assert capfd.readouterr().err == """error="OSError('***')" event='refused' order=7\n"""
+
+
+def pieces(secret, text):
+    return [secret[at : at + 5] for at in range(len(secret) - 4) if secret[at : at + 5] in text]
+
+
+@pytest.mark.parametrize("how", [HOW[0], HOW[2]])
+@pytest.mark.parametrize(
+    "printer", ["traceback_with_variables", "wrapped", "shortened", "as_bytes", "logged"]
+)
+async def test_libraries_print_no_part_of_a_secret(
+    serve, how, printer, *, capfd, tmp_path, monkeypatch
+):
+    key, password = hashlib.sha512(b"key").hexdigest(), "Zq8kT3vLp0Xw9RbN"
+    (tmp_path / "a" / "key").write_text(key)
+    monkeypatch.setenv("SHOP_DB_PASSWORD", password)
+    logs = await serve(lambda worker: handlers.add(worker, how, getattr(printers, printer)))
+    log = logs[RUNS[0]]
+    assert pieces(key, log + "".join(capfd.readouterr())) == pieces(password, log) == []
+    assert "visible" in log
+    assert "***" in log
+
+
+@pytest.mark.parametrize("how", HOW)
+async def test_printing_has_its_own_switch(serve, how, capfd):
+    logs = await serve(
+        lambda worker: handlers.add(worker, how, printers.prints_and_logs), capture_printing=False
+    )
+    assert [line.split()[-1] for line in logs[RUNS[0]].splitlines()] == ["logged"]
+    assert capfd.readouterr().out == "printed\nechoed\n"
+
+
+async def test_a_buffered_stream_is_captured_once_and_keeps_its_bytes(serve, tmp_path, monkeypatch):
+    def work(ctx):
+        monkeypatch.setenv("LATE_TOKEN", "set-by-the-handler")
+        print("text set-by-the-handler", flush=True)
+        assert sys.stdout.buffer.write(memoryview(b"bytes\n")) == 6
+        logging.getLogger("shop").warning("logged")
+
+    with (tmp_path / "out").open("w") as stream, redirect_stdout(stream):
+        print("earlier")
+        options = {"capture_logging": False, "capture_printing": True}
+        logs = await serve(lambda worker: worker.add_handler("work", work), **options)
+    assert logs == {RUNS[0]: "text ***\nbytes\n"}
+    assert (tmp_path / "out").read_text() == "earlier\ntext set-by-the-handler\nbytes\n"

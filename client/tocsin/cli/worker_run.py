@@ -55,6 +55,11 @@ def _memory_limit(context: click.Context, option: click.Parameter, value: str | 
     callback=_memory_limit,
     help="Drain and exit when the process uses more memory than this, such as 512MiB.",
 )
+@click.option(
+    "--capture-printing/--no-capture-printing",
+    default=None,
+    help="Whether to copy what handlers print to their run logs.",
+)
 @host_options
 @secrets_dir_option
 @click.option(

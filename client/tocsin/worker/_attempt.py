@@ -13,6 +13,7 @@ import functools
 import inspect
 import json
 import logging
+import threading
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -188,6 +189,7 @@ class WorkerServices:
     secrets: Secrets = field(default_factory=Secrets)
     capture_logging: bool = False
     loop: asyncio.AbstractEventLoop | None = None
+    capture_printing: bool | None = None
     ended: list[Ended] = field(default_factory=list)
     traced: bool = field(default_factory=spans.enabled)
 
@@ -208,7 +210,7 @@ class Attempt(Control):
 
     __slots__ = (
         *("__weakref__", "_clock", "_handler", "_services", "_index", "_lease", "_payload"),
-        *("_details", "_assignment", "_maskers", "_timeout_time", "name"),
+        *("_details", "_assignment", "_tees", "_timeout_time", "name"),
     )
 
     def __init__(
@@ -220,7 +222,8 @@ class Attempt(Control):
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
-        self._maskers: _printing.Maskers | None = None
+        # One for each stream and thread that has printed.
+        self._tees: dict[tuple[_printing.Write, int], _printing.Tee] | None = None
         lease, self._assignment, self._payload, self._index = assigned
         self._lease = lease
         self.name = lease.key[0]
@@ -271,14 +274,29 @@ class Attempt(Control):
     def captures_logging(self) -> bool:
         return self._services.capture_logging
 
+    @property
+    def captures_printing(self) -> bool:
+        if (chosen := self._services.capture_printing) is not None:
+            return chosen
+        return self.captures_logging or self._known_handler().in_process
+
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         if self.uploader is not None:
             self.uploader.write(self._lease, data, in_report=in_report)
 
-    def print(self, write: _printing.Write, text: str) -> None:
-        if self._maskers is None and revealed.masker is not None:
-            self._maskers = {}
-        _printing.emit(self, write, text, self._maskers)
+    def print(self, write: _printing.Write, data: bytes, is_text: bool) -> None:
+        tees, key = self._tees, (write, threading.get_ident())
+        if tees is None:
+            tees = self._tees = {}
+        if key not in tees:
+            to_log = functools.partial(_printing.log_text, self.log) if is_text else self.log
+            tees[key] = _printing.Tee(write, to_log if self.captures_printing else None)
+        tees[key].feed(data)
+
+    def _finish_printing(self) -> None:
+        tees, self._tees = self._tees or {}, None
+        for tee in list(tees.values()):
+            tee.finish()
 
     def field(self, name: str) -> object:
         if name in FIELDS:
@@ -325,8 +343,8 @@ class Attempt(Control):
                 report = self._traced(self._on_thread, handler)
             else:
                 report, retire = self._between_hooks(self._services.hooks, handler)
-            if self._maskers is not None:
-                _printing.finish(self, self._maskers)
+            if self._tees is not None:
+                self._finish_printing()
         except BaseException as error:
             report = self.from_error(error)
             retire = not handler.in_process
@@ -380,6 +398,7 @@ class Attempt(Control):
             ends=self._timeout_time if is_real else None,
             hooks=self._services.hooks or Hooks(),
             secrets=self._services.secrets,
+            captures_printing=self.captures_printing,
         )
         return _process.run(work, self, grace=handler.grace)
 
@@ -440,8 +459,8 @@ class Attempt(Control):
         self.on_stop(cancel)
 
     def done(self, value: Any, error: BaseException | None) -> None:
-        if self._maskers is not None:
-            _printing.finish(self, self._maskers)
+        if self._tees is not None:
+            self._finish_printing()
         if error is None and value is None:  # fast path: most handlers return None
             self._services.ended.append((self._lease, b""))
             return
@@ -509,8 +528,8 @@ class Attempt(Control):
         the run's lease until the attempt timeout.
         """
         try:
-            if self._maskers is not None:
-                _printing.finish(self, self._maskers)
+            if self._tees is not None:
+                self._finish_printing()
             return self._with_details(self._from_error(error))
         except BaseException:
             with contextlib.suppress(Exception):

@@ -66,7 +66,9 @@ def install() -> None:
 
 def _owner() -> weakref.ref[Control] | None:
     control = current_control()
-    return weakref.ref(control) if control is not None and control.captures_logging else None
+    if control is None or not (control.captures_logging or control.captures_printing):
+        return None
+    return weakref.ref(control)
 
 
 def _call_for(

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tocsin.worker import _helper_threads, _printing
+from tocsin.worker._environment import environment
 from tocsin.worker._output import LOG_FORMAT
 from tocsin.worker._secrets import revealed
 from tocsin.worker._text import encodable
@@ -62,11 +63,13 @@ class _State:
     Attributes:
         console: prints the records that the application has no handler for.
         to_parent: in an attempt's child process, sends text to the worker for the run log.
+        sends_printed: `to_parent` also gets the records that are printed.
         capturing: the number of running workers that copy log records to run logs.
     """
 
     console: logging.Handler | None = None
     to_parent: Callable[[str], object] | None = None
+    sends_printed: bool = False
     capturing: int = 0
 
 
@@ -91,16 +94,17 @@ def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
         logging.root.setLevel(_BY_DEFAULT)
 
 
-def forward(to_parent: Callable[[str], object]) -> None:
+def forward(to_parent: Callable[[str], object], *, printed_too: bool = False) -> None:
     """Sets the function that sends an attempt process's log records to the worker.
 
-    Records that are printed to stdout or stderr are not sent, as the worker captures those streams.
+    Records that are printed to stdout or stderr are sent only with `printed_too`, as the worker
+    normally captures those streams.
     """
-    _state.to_parent = to_parent
+    _state.to_parent, _state.sends_printed = to_parent, printed_too
 
 
 @contextlib.contextmanager
-def serving(*, capture: bool) -> Iterator[None]:
+def serving(*, capture: bool, capture_printing: bool = False) -> Iterator[None]:
     """Sets up logging for as long as a worker runs.
 
     With `capture`, records are copied to run logs. That includes INFO records if the application
@@ -111,10 +115,10 @@ def serving(*, capture: bool) -> Iterator[None]:
     with _lock:
         _printing.install()
         _state.capturing += capture
-        if capture:
+        if capture or capture_printing:
             _helper_threads.install()
-            if not root.handlers and root.level == logging.WARNING:
-                root.setLevel(_RUN_LOGS_ONLY)
+        if capture and not root.handlers and root.level == logging.WARNING:
+            root.setLevel(_RUN_LOGS_ONLY)
     try:
         yield
     finally:
@@ -183,12 +187,13 @@ def _keep_enabled(logger: logging.Logger) -> None:
 
 def _capture(logger: logging.Logger, record: logging.LogRecord) -> None:
     if _state.to_parent is not None:
-        if not (_state.console and _is_unhandled(logger)) and not _is_printed(logger, record):
+        is_printed = (_state.console and _is_unhandled(logger)) or _is_printed(logger, record)
+        if _state.sends_printed or not is_printed:
             _state.to_parent(_line(record))
     elif _state.capturing:
         control = _helper_threads.current_control()
         if control is not None and control.captures_logging:
-            control.log(_line(record).encode(errors="backslashreplace"))
+            control.log(environment.mask(encodable(_line(record))).encode())
 
 
 def _line(record: logging.LogRecord) -> str:

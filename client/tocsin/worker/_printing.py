@@ -1,9 +1,9 @@
 """Copies what a handler writes to `sys.stdout` and `sys.stderr` to its run log, masking secrets.
 
-`install` wraps the `write` method of the two streams instead of replacing the streams. They keep
-their type and identity, so output is captured even from code that saved a reference to one earlier.
-The wrapper captures nothing outside an attempt, or while a log handler prints a record that is
-already in the run log.
+`install` wraps the `write` method of the two streams and of their binary buffers, instead of
+replacing the streams. They keep their type and identity, so output is captured even from code that
+saved a reference to one earlier. The wrapper captures nothing outside an attempt, or while a log
+handler prints a record that is already in the run log.
 """
 
 from __future__ import annotations
@@ -14,14 +14,39 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from tocsin.context import Control
+from tocsin.worker._environment import environment
 from tocsin.worker._helper_threads import current_control
-from tocsin.worker._secrets import RevealedMasker
+from tocsin.worker._secrets import LiveMasker, revealed
 
-Write = Callable[[str], object]
-# An attempt's secret maskers, one for each stream and thread. A masker holds back text that may be
-# the start of a secret until the next write.
-Maskers = dict[tuple[Write, int], RevealedMasker]
+Write = Callable[[bytes], object]
+
+
+class Tee:
+    """Masks one stream of an attempt, and sends it to the worker's output and to the run log.
+
+    Text that may be the start of a secret is held back until the next write.
+    """
+
+    def __init__(self, write: Write, log: Write | None) -> None:
+        self._write = write
+        self._log = log
+        self._revealed = LiveMasker(revealed)
+        self._environment = LiveMasker(environment)
+
+    def feed(self, data: bytes) -> None:
+        data = self._revealed.feed(data)
+        if self._log is not None:
+            self._log(self._environment.feed(data))
+        self._write(data)
+
+    def finish(self) -> None:
+        """Sends what was held back."""
+        tail = self._revealed.flush()
+        if self._log is not None:
+            self._log(self._environment.feed(tail) + self._environment.flush())
+        if tail:
+            with contextlib.suppress(Exception):  # the stream may be closed
+                uncaptured(self._write, tail)
 
 
 class _Local(threading.local):
@@ -34,22 +59,32 @@ _local = _Local()
 def install() -> None:
     """Wraps `write` on stdout and stderr, unless it is already wrapped or cannot be replaced."""
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(AttributeError, TypeError):
+        with contextlib.suppress(AttributeError, TypeError, ValueError, OSError):
             if not hasattr(stream.write, "_tocsin_wrapper"):
-                _wrap(stream)
+                _wrap(stream, is_text=True)
+            if not hasattr(stream.buffer.write, "_tocsin_wrapper"):
+                # Otherwise the stream collects text, and a later flush would pass it to the buffer
+                # as the output of whichever attempt flushes.
+                stream.reconfigure(write_through=True)  # type: ignore[union-attr]
+                _wrap(stream.buffer, is_text=False)
 
 
-def _wrap(stream: Any) -> None:
+def _wrap(stream: Any, *, is_text: bool) -> None:
     original = stream.write
+    kinds = (str,) if is_text else (bytes, bytearray, memoryview)
 
-    def write(text: Any, /, *args: Any, **kwargs: Any) -> Any:
-        is_plain = isinstance(text, str) and not args and not kwargs
+    def send(data: bytes) -> None:
+        original(data.decode(errors="surrogatepass") if is_text else data)
+
+    def write(value: Any, /, *args: Any, **kwargs: Any) -> Any:
+        is_plain = isinstance(value, kinds) and not args and not kwargs
         if _local.is_passing or not is_plain or (control := current_control()) is None:
-            return original(text, *args, **kwargs)
-        # Suspend capturing during the write. One stream may forward its text to the other, which
-        # would capture it twice.
-        uncaptured(control.print, original, text)
-        return len(text)
+            return original(value, *args, **kwargs)
+        data = value.encode(errors="surrogatepass") if is_text else bytes(value)
+        # Suspend capturing during the write. A stream forwards its text to its buffer, or to the
+        # other stream, which would capture it twice.
+        uncaptured(control.print, send, data, is_text)
+        return len(value if is_text else data)
 
     vars(write)["_tocsin_wrapper"] = True
     stream.write = write
@@ -64,19 +99,6 @@ def uncaptured(function: Callable[..., object], /, *args: Any) -> None:
         _local.is_passing = before
 
 
-def emit(control: Control, write: Write, text: str, maskers: Maskers | None) -> None:
-    """Sends text to the run log and the stream. `maskers` is None if there is nothing to mask."""
-    if maskers is not None:
-        masker = maskers.setdefault((write, threading.get_ident()), RevealedMasker())
-        text = masker.feed(text.encode(errors="surrogatepass")).decode(errors="surrogatepass")
-    if control.captures_logging:
-        control.log(text.encode(errors="backslashreplace"))
-    write(text)
-
-
-def finish(control: Control, maskers: Maskers) -> None:
-    """At the end of an attempt, writes out text held back as the possible start of a secret."""
-    for (write, _), masker in maskers.copy().items():
-        if tail := masker.flush():
-            with contextlib.suppress(Exception):  # the stream may be closed
-                uncaptured(emit, control, write, tail.decode(errors="surrogatepass"), None)
+def log_text(log: Write, data: bytes) -> None:
+    """Logs the output of a text stream, with its lone surrogates escaped."""
+    log(data.decode(errors="surrogatepass").encode(errors="backslashreplace"))

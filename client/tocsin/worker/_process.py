@@ -42,7 +42,8 @@ from tocsin.worker import _logging, _telemetry
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._output import LOG_FORMAT, Output
-from tocsin.worker._secrets import RevealedMasker, Secrets, revealed
+from tocsin.worker._printing import Tee
+from tocsin.worker._secrets import Secrets, revealed
 from tocsin.worker._text import text_of, traceback_of
 
 PROCESS_DIED = "process-died"
@@ -79,6 +80,7 @@ class Work:
     interrupt: bool
     ends: float | None
     secrets: Secrets = field(default_factory=Secrets)
+    captures_printing: bool = True
 
 
 def is_importable(function: Callable[..., Any]) -> bool:
@@ -144,11 +146,8 @@ def _run_child(
         argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True
     )
     outcome: dict[str, Any] = {}
-    maskers = {1: RevealedMasker(), 2: RevealedMasker()}  # by file descriptor
-
-    def relay(file: int, chunk: bytes) -> None:
-        _relay(output, file, maskers[file].feed(chunk))
-
+    to_log = output.add if work.captures_printing else None
+    tees = [Tee(functools.partial(_relay, file), to_log) for file in (1, 2)]
     ours, theirs = socket.socketpair()
     ours.setblocking(True)
     theirs.setblocking(True)
@@ -159,7 +158,7 @@ def _run_child(
             ended = supervise(
                 command,
                 control,
-                [functools.partial(relay, file) for file in maskers],
+                [tee.feed for tee in tees],
                 stdin=stdin,
                 files=[theirs.fileno()],
                 on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
@@ -170,14 +169,13 @@ def _run_child(
             # may still have it open.
             theirs.shutdown(socket.SHUT_WR)
             listener.join()
-    for file, masker in maskers.items():
-        _relay(output, file, masker.flush())
+    for tee in tees:
+        tee.finish()
     return ended, outcome
 
 
-def _relay(output: Output, file: int, chunk: bytes) -> None:
-    """Adds a chunk of the child's output to `output`, and to the worker's stdout or stderr."""
-    output.add(chunk)
+def _relay(file: int, chunk: bytes) -> None:
+    """Writes a chunk of the child's output to the worker's stdout or stderr."""
     with contextlib.suppress(OSError):
         while chunk:
             chunk = chunk[os.write(file, chunk) :]
@@ -262,7 +260,10 @@ def _call(work: Work, pipe: Connection) -> None:
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
     pid = os.getpid()  # a process that the handler forks must not write to the pipe
-    _logging.forward(lambda line: control.send(("record", line)) if os.getpid() == pid else None)
+    _logging.forward(
+        lambda line: control.send(("record", line)) if os.getpid() == pid else None,
+        printed_too=not work.captures_printing,
+    )
 
     def call() -> bytes:
         interrupt = Interrupt(control) if work.interrupt else None

@@ -9,9 +9,10 @@ import threading
 import urllib.parse
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from tocsin.errors import AttemptFailed
+from tocsin.worker._pieces import Pieces, Span
 
 if TYPE_CHECKING:
     from tocsin.context import Context
@@ -25,6 +26,7 @@ MASK = b"***"
 PART_LENGTH_MIN = 8
 # The most secret values that a process masks. Beyond that, the least recently read is forgotten.
 REVEALED_MAX = 1_000
+CONTEXT_BYTES = 256  # of a stream's earlier output, in which a wrapped secret may have begun
 
 
 def is_secret_name(name: object) -> bool:
@@ -126,10 +128,11 @@ class Masker:
     """
 
     def __init__(self, values: Iterable[str] = ()) -> None:
-        texts = {value.strip() for value in values}
-        lines = {line.strip() for text in texts for line in text.splitlines()}
-        texts |= {line for line in lines if len(line) >= PART_LENGTH_MIN}
-        self._values = [text.encode() for text in texts if text]
+        texts = [value.strip() for value in values]
+        lines = [line.strip() for text in texts for line in text.splitlines()]
+        texts += [line for line in lines if len(line) >= PART_LENGTH_MIN]
+        self._values = [t.encode(errors="surrogateescape") for t in dict.fromkeys(texts) if t]
+        self._before = b""  # the end of the input that precedes `_pending`
         self._pending = b""
         self._covered = 0  # leading bytes of _pending that an earlier mask already replaced
 
@@ -138,37 +141,56 @@ class Masker:
         if not self._values:
             return chunk
         data = self._pending + chunk
-        cut = min(_partial_start(data, value) for value in self._values)
-        output, self._covered = self._replace(data, self._covered, cut)
-        self._pending = data[cut:]
-        return output
+        return self._advance(data, min(_partial_start(data, value) for value in self._values))
 
     def flush(self) -> bytes:
         """Ends the stream and returns the tail that was held back."""
-        output, self._covered = self._replace(self._pending, self._covered, len(self._pending))
-        self._pending = b""
+        return self._advance(self._pending, len(self._pending))
+
+    def _advance(self, data: bytes, cut: int) -> bytes:
+        output, self._covered = self._replace(data, self._covered, cut, self._before)
+        self._before = (self._before + data[:cut])[-CONTEXT_BYTES:]
+        self._pending = data[cut:]
         return output
 
     def mask(self, text: str) -> str:
         """Returns a complete text with its secrets masked. The state of `feed` is not affected."""
         data = text.encode("utf-8", "replace")
-        return self._replace(data, 0, len(data))[0].decode()
+        return self._replace(data, 0, len(data), b"")[0].decode(errors="replace")
 
-    def _replace(self, data: bytes, position: int, cut: int) -> tuple[bytes, int]:
+    def _replace(self, data: bytes, position: int, cut: int, before: bytes) -> tuple[bytes, int]:
         """Returns data[position:cut] masked, and how far the last mask extends beyond the cut."""
         parts = []
-        for start, end in sorted(self._matches(data, cut)):
+        for start, end in sorted(self._matches(data, cut, before)):
             if start >= position:  # overlapping matches share one mask
                 parts += [data[position:start], MASK]
             position = max(position, end)
         parts.append(data[position:cut])
         return b"".join(parts), max(0, position - cut)
 
-    def _matches(self, data: bytes, cut: int) -> Iterator[tuple[int, int]]:
+    def _matches(self, data: bytes, cut: int, before: bytes) -> Iterator[Span]:
         for value in self._values:
             start = -1
             while 0 <= (start := data.find(value, start + 1)) < cut:
                 yield start, start + len(value)
+
+
+class LogMasker(Masker):
+    """Also masks secrets that are escaped, wrapped or shortened, as in text for people to read.
+
+    It holds back no more than `Masker`, so that a finished line appears at once. If a chunk ends
+    early in a wrapped secret, the part before that end can therefore be too short to recognize.
+    """
+
+    def __init__(self, values: Iterable[str] = ()) -> None:
+        super().__init__(form for value in values for form in _quoted(value))
+        self._pieces = Pieces(self._values)
+
+    def _matches(self, data: bytes, cut: int, before: bytes) -> Iterator[Span]:
+        yield from super()._matches(data, cut, before)
+        for start, end in self._pieces.find(before + data) if cut else ():
+            if end > len(before) and start - len(before) < cut:
+                yield max(0, start - len(before)), end - len(before)
 
 
 class Revealed:
@@ -182,7 +204,7 @@ class Revealed:
     """
 
     def __init__(self) -> None:
-        self.masker: Masker | None = None
+        self.masker: LogMasker | None = None
         self._values: dict[str, None] = {}
         self._lock = threading.Lock()
 
@@ -193,7 +215,7 @@ class Revealed:
             if len(self._values) > REVEALED_MAX:
                 del self._values[next(iter(self._values))]
             if is_new:
-                self.masker = Masker(form for each in self._values for form in _quoted(each))
+                self.masker = LogMasker(reversed(self._values))
 
     def mask(self, text: str) -> str:
         """Masks a complete text, which must be encodable as UTF-8."""
@@ -203,12 +225,21 @@ class Revealed:
 revealed = Revealed()
 
 
-class RevealedMasker(Masker):
-    """Masks, in one stream, every secret that handlers have read, even after the stream began."""
+class SecretSource(Protocol):
+    @property
+    def masker(self) -> LogMasker | None: ...
+
+
+class LiveMasker(LogMasker):
+    """Masks, in one stream, the secrets of a source that can gain more after the stream began."""
+
+    def __init__(self, source: SecretSource) -> None:
+        super().__init__()
+        self._source = source
 
     def feed(self, chunk: bytes) -> bytes:
-        if revealed.masker is not None:
-            self._values = revealed.masker._values
+        if (masker := self._source.masker) is not None:
+            self._values, self._pieces = masker._values, masker._pieces
         return super().feed(chunk)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import traceback
 
 from tocsin._display import render
+from tocsin.worker._environment import environment
 from tocsin.worker._secrets import revealed
 
 TRACEBACK_BYTES_MAX = 12 * 1024
@@ -25,7 +26,7 @@ def text_of(value: object) -> str:
     If `str` raises, it returns a message that names the exception's type.
     """
     try:
-        return revealed.mask(encodable(str(value)))
+        return environment.mask(revealed.mask(encodable(str(value))))
     except BaseException as error:  # `__str__` is user code, which may raise anything
         return encodable(
             f"(no text: str() of {type(value).__qualname__} raised {type(error).__qualname__})"

@@ -102,8 +102,9 @@ class Worker(Application):
         labels: Labels shown with the worker. `each_host` jobs select hosts by them.
         host: The host name under which the worker joins the roster of its queues. It then takes
             that host's runs of `each_host` jobs. 1 to 128 characters from `[A-Za-z0-9._-]`.
-        capture_logging: Copy the `logging` records of handlers, and what they print, to their run
-            logs.
+        capture_logging: Copy the `logging` records of handlers to their run logs.
+        capture_printing: Copy what handlers print to their run logs. Default: as `capture_logging`,
+            but always with `executor="process"`.
         max_runs: Drain after starting this many attempts, at least 1.
         max_memory: Drain when an attempt ends and the process's resident memory is above this. A
             number of bytes or a size such as `"512MiB"`, at least 1 MiB.
@@ -141,6 +142,7 @@ class Worker(Application):
         tz: str | None = None,
         queue: str | None = None,
         job_defaults: Mapping[str, Any] | None = None,
+        capture_printing: bool | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -155,6 +157,7 @@ class Worker(Application):
         self.endpoints = endpoints
         self.credentials = credentials
         self.capture_logging = capture_logging
+        self.capture_printing = capture_printing
         self.queues = (queue,) if queue and queues is _DEFAULT_QUEUES else tuple(queues)
         self.slots = slots
         self.worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}"
@@ -387,7 +390,12 @@ class Worker(Application):
         )
         drainer = asyncio.create_task(self._drain_on(stop)) if stop is not None else None
         try:
-            with _signals.reset_in_children(), _logging.serving(capture=self.capture_logging):
+            with (
+                _signals.reset_in_children(),
+                _logging.serving(
+                    capture=self.capture_logging, capture_printing=bool(self.capture_printing)
+                ),
+            ):
                 thread.start()
                 await asyncio.shield(finished)
         except asyncio.CancelledError:
@@ -464,6 +472,7 @@ class Worker(Application):
             secrets,
             self.capture_logging,
             self._loop,
+            self.capture_printing,
         )
         self._threads = ThreadRunner(ends.send, new_context)
         runner = Runner(self._services.flush, new_context)

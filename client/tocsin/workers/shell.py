@@ -18,8 +18,9 @@ from tocsin.errors import AttemptFailed, Permanent
 from tocsin.types import ProcessExit
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
+from tocsin.worker._environment import secret_values
 from tocsin.worker._output import Output
-from tocsin.worker._secrets import Masker, Secrets, namespace_of
+from tocsin.worker._secrets import LogMasker, Masker, Secrets, namespace_of
 from tocsin.workers.shell_environment import ShellPolicy, directory_or_root, environment, identity
 from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadError
 
@@ -145,7 +146,7 @@ def _prepare(
         background=payload.background,
         identity=None if account is None else identity(account),
     )
-    return command, Masker(secrets.values())
+    return command, LogMasker([*secrets.values(), *secret_values({**inherited, **payload.env})])
 
 
 def _name(process: ProcessExit) -> tuple[str, str]:
