@@ -17,6 +17,8 @@ EXEMPT = {
         Queue.earlier_resume_time Queue.earlier_pause_note
         Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
         Stall.blocked_by
+        Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
+        Job.first_unrepaired_time Job.last_unrepaired_time
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
         Token.reinstate_until_time Job.catchup_run_count Job.warnings Job.silent Queue.silent
@@ -26,7 +28,7 @@ EXEMPT = {
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications
+        ListStallsRequest.notifications ListStallsRequest.undone
     """,
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate

@@ -368,6 +368,11 @@ class Job(_message.Message):
     CONCURRENCY_KEY_FIELD_NUMBER: _builtins.int
     MAX_CONCURRENT_PER_KEY_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
+    DROPPED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    LAST_DROPPED_RUN_TIME_FIELD_NUMBER: _builtins.int
+    UNREPAIRED_COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_UNREPAIRED_TIME_FIELD_NUMBER: _builtins.int
+    LAST_UNREPAIRED_TIME_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     STALLS_FIELD_NUMBER: _builtins.int
     EXCLUSIONS_FIELD_NUMBER: _builtins.int
@@ -466,6 +471,14 @@ class Job(_message.Message):
     """
     dead_letter_count: _builtins.int
     """Output only. The number of retained runs that ended as FAILED."""
+    dropped_run_count: _builtins.int
+    """Output only. The number of failed triggered runs that were evicted or lost their input, and so
+    cannot be retried. DismissFailures resets it.
+    """
+    unrepaired_count: _builtins.int
+    """Output only. For a job in a pipeline, the number of scheduled times that failed, and were neither
+    repaired nor dismissed. A run that covers several times counts once.
+    """
     waits_for: _builtins.str
     """Output only. Why the job's oldest waiting run has not started, and whether the limit on pending
     runs affects the job, as text. Only GetJob sets it.
@@ -481,7 +494,7 @@ class Job(_message.Message):
     description: _builtins.str
     """What the job is for. At most 1,024 characters. Default: empty."""
     last_run: _builtins.str
-    """Output only. The name of the retained run that finished last. Empty if there is none."""
+    """Output only. The name of the run that finished last, even if it was evicted. Empty if there is none."""
     last_run_state: _run_pb2.RunState.ValueType
     """Output only. SUCCEEDED, FAILED or CANCELLED. Unspecified if there is no `last_run`."""
     payload_hidden: _builtins.bool
@@ -489,8 +502,8 @@ class Job(_message.Message):
     with this field set.
     """
     keep_runs: _builtins.int
-    """The number of finished runs to keep, 1 to 10,000. The cluster's `limits.run_retention` and
-    `limits.finished_runs` still apply. Default: `limits.runs_per_job`.
+    """The number of finished runs to keep, 1 to 10,000. They lose their input and output after
+    `limits.run_retention`, and `limits.finished_runs` still applies. Default: `limits.runs_per_job`.
     """
     uncounted_drains: _builtins.int
     """How many attempts of a run may be stopped by a worker's drain without counting, 0 to 100. Each
@@ -610,6 +623,18 @@ class Job(_message.Message):
         SKIPPED with the reason `deadline`. A job whose `at` time is already past this deadline is
         rejected. 1 second to 31 days. Default: no deadline.
         """
+
+    @_builtins.property
+    def last_dropped_run_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. When such a run was last dropped."""
+
+    @_builtins.property
+    def first_unrepaired_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. The earliest of those times."""
+
+    @_builtins.property
+    def last_unrepaired_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. The latest of those times."""
 
     @_builtins.property
     def stalls(self) -> _containers.RepeatedCompositeFieldContainer[Global___Stall]:
@@ -740,6 +765,11 @@ class Job(_message.Message):
         concurrency_key: _builtins.str = ...,
         max_concurrent_per_key: _builtins.int = ...,
         dead_letter_count: _builtins.int = ...,
+        dropped_run_count: _builtins.int = ...,
+        last_dropped_run_time: _timestamp_pb2.Timestamp | None = ...,
+        unrepaired_count: _builtins.int = ...,
+        first_unrepaired_time: _timestamp_pb2.Timestamp | None = ...,
+        last_unrepaired_time: _timestamp_pb2.Timestamp | None = ...,
         waits_for: _builtins.str = ...,
         stalls: _abc.Iterable[Global___Stall] | None = ...,
         exclusions: _abc.Iterable[_builtins.str] | None = ...,
@@ -778,9 +808,9 @@ class Job(_message.Message):
         params: _abc.Iterable[Global___Param] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "first_unrepaired_time", b"first_unrepaired_time", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "first_unrepaired_time", b"first_unrepaired_time", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1068,6 +1098,7 @@ class ListStallsRequest(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     NOTIFICATIONS_FIELD_NUMBER: _builtins.int
+    UNDONE_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1078,16 +1109,23 @@ class ListStallsRequest(_message.Message):
     `delivery_failing` and `no_sender` (subscriptions; the subject is their queue). An older leader
     ignores this field. Default: false.
     """
+    undone: _builtins.bool
+    """Instead of stalls, list failed work that is still undone, with a group for each job, which is the
+    subject. The kinds are `unrepaired` (see `Job.unrepaired_count`) and `dropped_runs` (see
+    `Job.dropped_run_count`), and `run_count` is that count. An older leader ignores this field.
+    Default: false.
+    """
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
         notifications: _builtins.bool = ...,
+        undone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3297,6 +3335,7 @@ class Backfill(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     FAILED_COUNT_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """The log index of the entry that started it, or 0 if it was only counted."""
     job: _builtins.str
@@ -3313,6 +3352,10 @@ class Backfill(_message.Message):
     """It was cancelled before it completed."""
     failed_count: _builtins.int
     """Its failed or cancelled runs. Without downstream jobs, only stored ones count."""
+    repeated: _builtins.bool
+    """An earlier request with this ID began the backfill, and this one changed nothing. Set only by
+    BackfillJob.
+    """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive."""
@@ -3364,10 +3407,11 @@ class Backfill(_message.Message):
         left_out: _abc.Iterable[_builtins.str] | None = ...,
         failed_count: _builtins.int = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
+        repeated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "end_time", b"end_time", "from_time", b"from_time", "last_time", b"last_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "downstream", b"downstream", "end_time", b"end_time", "failed_count", b"failed_count", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "left_out", b"left_out", "max_concurrent_runs", b"max_concurrent_runs", "notes", b"notes", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "downstream", b"downstream", "end_time", b"end_time", "failed_count", b"failed_count", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "left_out", b"left_out", "max_concurrent_runs", b"max_concurrent_runs", "notes", b"notes", "repeated", b"repeated", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3554,6 +3598,7 @@ class Repair(_message.Message):
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     COMPLETE_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     run_count: _builtins.int
@@ -3562,6 +3607,8 @@ class Repair(_message.Message):
     """Some of the times are running, or can start without further action."""
     complete: _builtins.bool
     """Every time has succeeded or is excluded."""
+    repeated: _builtins.bool
+    """An earlier request with this ID began a repair, and this one changed nothing."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive."""
@@ -3589,10 +3636,11 @@ class Repair(_message.Message):
         in_progress: _builtins.bool = ...,
         complete: _builtins.bool = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
+        repeated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "from_time", b"from_time", "in_progress", b"in_progress", "job", b"job", "jobs", b"jobs", "notes", b"notes", "run_count", b"run_count", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "from_time", b"from_time", "in_progress", b"in_progress", "job", b"job", "jobs", b"jobs", "notes", b"notes", "repeated", b"repeated", "run_count", b"run_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

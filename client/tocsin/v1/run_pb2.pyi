@@ -471,6 +471,8 @@ class Run(_message.Message):
     BLOCKED_BY_FIELD_NUMBER: _builtins.int
     OUTDATED_FIELD_NUMBER: _builtins.int
     ONLY_FIELD_NUMBER: _builtins.int
+    ERASED_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -539,6 +541,14 @@ class Run(_message.Message):
     outdated: _builtins.bool
     """It has not succeeded, and its job has since been edited in a way that changes what a run does.
     The run keeps its own definition, unless it is retried with `current_definition` or repaired.
+    """
+    erased: _builtins.bool
+    """It ended more than `limits.run_retention` ago, so its input, output and checkpoint were erased.
+    If it had input of its own, a retry fails with RUN_ERASED.
+    """
+    repeated: _builtins.bool
+    """Only triggers set it. An earlier request with the same ID created this run, which may have ended
+    since, and this request changed nothing.
     """
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
@@ -648,10 +658,12 @@ class Run(_message.Message):
         blocked_by: _builtins.str = ...,
         outdated: _builtins.bool = ...,
         only: _abc.Iterable[_builtins.str] | None = ...,
+        erased: _builtins.bool = ...,
+        repeated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1290,12 +1302,17 @@ class RetryRunsResponse(_message.Message):
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     MATCHED_JOBS_FIELD_NUMBER: _builtins.int
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
+    DROPPED_COUNT_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
     """How many of those were changed, including by earlier tries of this request."""
     in_progress: _builtins.bool
     """The leader is still processing the filter. See `CancelRunsResponse.in_progress`."""
+    dropped_count: _builtins.int
+    """For a filter, the sum of `Job.dropped_run_count` over the jobs that it can match. Those runs are
+    gone, so they were not retried.
+    """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
         """One result per name, in request order. Empty for a filter."""
@@ -1317,10 +1334,11 @@ class RetryRunsResponse(_message.Message):
         in_progress: _builtins.bool = ...,
         matched_jobs: _abc.Iterable[Global___MatchedJob] | None = ...,
         downstream: _abc.Iterable[Global___ItemResult] | None = ...,
+        dropped_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

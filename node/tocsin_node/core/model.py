@@ -235,12 +235,12 @@ class Event(Record, frozen=True):
 
 
 class Dropped(Record, frozen=True):
-    """Counts the events that a subscription lost because too many of its runs were waiting."""
+    """Counts the events that a subscription lost, or the failed triggered runs that a job lost."""
 
-    job: str  # the subscription
+    job: str
     count: int
-    time_ms: int  # when the last event was dropped
-    index: int  # log index of the entry that dropped the last event
+    time_ms: int  # when the last one was dropped
+    index: int  # log index of the entry that dropped it
 
 
 class Schedule(Record, frozen=True):
@@ -635,6 +635,15 @@ class Host(Record, frozen=True):
     missed: tuple[Missed, ...] = ()
 
 
+class Extra(enum.IntEnum):
+    """Why a finished run is stored beyond the limits on history; see store/extras.py."""
+
+    NO = 0
+    UNDONE = 1  # a failed triggered run, which is kept whole so that it can be retried
+    AGED = 2  # it is older than `run_retention`, so its output and checkpoint were erased
+    AGED_INPUT = 3  # its own input was erased too, so it cannot be retried
+
+
 class Origin(Record, frozen=True):
     """Why a run exists, and for which times. Similar runs of one entry share this object."""
 
@@ -659,6 +668,9 @@ class Origin(Record, frozen=True):
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
     # If not empty, the run is "partial": it runs only these parts or hosts. They are sorted.
     only: Annotated[tuple[str, ...], Since(7)] = ()
+    # The digest of the trigger's request, if the run's input or due time can differ from what the
+    # request said. It identifies a repeat after the request id is forgotten.
+    digest: Annotated[bytes, Since(8)] = b""
 
     @property
     def input_bytes(self) -> int:
@@ -705,6 +717,7 @@ class RunProgress(Record, frozen=True):
     # done. The run may start once this reaches `Origin.covers_to_ms`.
     released_to_ms: Annotated[int, Since(6)] = 0
     family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
+    extra: Annotated[Extra, Since(8)] = Extra.NO
 
 
 class Run(Record, frozen=True):
@@ -858,6 +871,16 @@ class Run(Record, frozen=True):
     @property
     def hand_retry_count(self) -> int:
         return self.stage.hand_retry_count
+
+
+class LastRun(Record, frozen=True):
+    """How an evicted run ended that was its job's last. Jobs can share this object."""
+
+    id: str  # the last part of the run's name
+    state: RunState
+    end_time_ms: int
+    end_index: int
+    is_partial: bool
 
 
 class Range(Record, frozen=True):

@@ -113,3 +113,9 @@ PAUSE_CAUSES = 8
 SKIPS_IN_PAUSES = 8
 # A job raised its `must_succeed_within` alert even after its final run had succeeded.
 NO_ALERT_WHEN_DONE = 8
+# A job's last result was lost with its run, and evicted failures were not counted.
+LAST_RESULTS = 8
+# The limits on history also evicted failed triggered runs, and the age limit evicted every run.
+EXTRA_RUNS = 8
+# A triggered run did not store the digest of its request.
+TRIGGER_DIGESTS = 8
