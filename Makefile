@@ -132,8 +132,11 @@ ifeq ($(SIM),scheduler)
 else ifeq ($(SIM),product)
 # Every feature with two teams, judged by the manual: 2,000 seeds, with the same ARGS.
 	$(BIN)/python -m tests.product_sim $(ARGS)
+else ifeq ($(SIM),long)
+# Histories of 400 days with low bounds: 300 seeds, with the same ARGS.
+	$(BIN)/python -m tests.product_sim.long $(ARGS)
 else ifeq ($(SIM),sharded)
-# The same while shards change, and compared with one group: 500 seeds, with the same ARGS.
+# SIM=product while shards change, and compared with one group: 500 seeds, with the same ARGS.
 	$(BIN)/python -m tests.product_sim.sharded --seeds 500 $(ARGS)
 else ifeq ($(SIM),shards)
 # Moves between shards on virtual time: 2,000 seeds, with the same ARGS.

@@ -1,0 +1,173 @@
+"""Checks of what runs and what does not. `History` calls their methods as things happen."""
+
+from tests.product_sim.long import memory
+from tests.product_sim.long.schedules import MINUTE_MS, ms
+from tocsin_node.core import snapshot
+
+
+class Check:
+    """Has a method for each event that it judges.
+
+    `reviewed` comes when the cluster has nothing to do at this instant, and `finished` once every
+    fault has ended and every job has been repaired.
+    """
+
+    def __init__(self, sim):
+        self.sim, self.history = sim, sim.history
+
+
+class Handlers(Check):
+    """A run succeeds only if handlers have processed each of its times."""
+
+    def called(self, run, context):
+        times = sorted(time.ms for time in run.times)
+        if times:
+            seen = ms(context.covers_from), ms(context.covers_to)
+            assert seen == (times[0], times[-1]), f"{run} got another period than {run.times}"
+        if not run.shown.upstream:
+            count = context.covers_count
+            assert count == len(times), f"{run} counts {count} times in {run.times}"
+
+    def ended(self, run, _):
+        if run.state == "SUCCEEDED":
+            parts = self.sim.jobs[run.life.name].parts or 1
+            assert len(run.done_parts) == parts, f"{run} succeeded, but its handlers did not"
+
+
+class NothingLost(Check):
+    """Every time gets a run, unless a user or the job's policy decides otherwise."""
+
+    def skipped(self, time):
+        history = self.history
+        resume = history.asked("resume_job")
+        by_user = history.jobs[time.job].paused and (
+            history.asked("apply_job", "delete_job") or (resume and resume.skip)
+        )
+        is_late = history.now_ms - time.ms > MINUTE_MS
+        by_policy = is_late and self.sim.jobs[time.job].misfire_policy == "SKIP"
+        assert by_user or by_policy, f"{time} got no run"
+
+    def covers(self, run, times):
+        assert run.is_first, f"{run} repeats old times, but took the new {times}"
+
+    def called(self, run, context):
+        for restore_ms in () if run.shown.upstream else self.history.restores_ms:
+            sides = {time.ms > restore_ms for time in run.times}
+            assert len(sides) < 2, f"{run} covers both sides of a restore: {run.times}"
+
+    def ended(self, run, _):
+        if run.state == "CANCELLED" and self.history.asked("cancel_backfill"):
+            is_asked = not run.is_first or run.shown.cancel_requested
+            assert is_asked, f"{run} was cancelled with a backfill that it is no part of"
+
+    def reviewed(self):
+        for life in self.history.jobs.values():
+            due = self.history.scheduled(life, life.mark_ms, self.history.now_ms - MINUTE_MS)
+            assert life.paused or not due, f"{life.name} has not fired"
+
+    def finished(self):
+        for run in self.history.runs.values():
+            assert run.shown.end_index or run.shown.awaits_needs, f"{run} is still {run.state}"
+
+
+class NoRepeats(Check):
+    """A time that succeeded runs again only on request, or for a new input."""
+
+    def queued(self, run, times):
+        history, name = self.history, run.shown.name
+        if run.is_first:
+            is_new = not any(time.end_index or time.unfinished for time in times)
+            assert is_new or run.shown.upstream, f"{run} fires {times} again"
+            return
+        is_again = "~" in name and "~repair" not in name and run.shown.create_index == history.index
+        if history.asked("retry_runs") or (is_again and not run.shown.upstream):
+            return
+        assert any(
+            time.state != "succeeded" or memory.may_be_stale(history, time) for time in times
+        ), f"{run} repeats {times}"
+
+
+class Needs(Check):
+    """A run starts if its inputs have succeeded, however long ago, and only then."""
+
+    def released(self, run):
+        backfill = run.shown.origin.rerun
+        for time in self._unmet(run):
+            is_own = backfill and time.by_backfill.get(backfill) == "succeeded"
+            assert is_own, f"{run} was released without {time}"
+
+    def ended(self, run, _):
+        if run.state != "FAILED" or not run.shown.awaits_needs:
+            return
+        job, unmet = self.sim.jobs[run.life.name], self._unmet(run)
+        if self._has_excuse(run):
+            return
+        assert unmet, f"{run} failed, but its inputs succeeded: {run.shown.reason}"
+        has_failure = any(time.result in ("failed", "cancelled") for time in unmet)
+        if has_failure and job.needs[0].on_failure == "fail":
+            return
+        waited_ms = self.history.now_ms - max(run.queue_ms, min(time.ms for time in unmet))
+        assert waited_ms >= job.needs_timeout.total_seconds() * 1_000, f"{run} timed out early"
+        assert not all(map(self._is_in_repair_queue, unmet)), f"{run} timed out behind a repair"
+
+    def reviewed(self):
+        for run in self.history.runs.values():
+            is_waiting = run.state == "PENDING" and run.shown.awaits_needs
+            if is_waiting and not self.history.state.wide_active:
+                assert self._unmet(run) or self._has_excuse(run), f"{run} waits for nothing"
+
+    def _inputs(self, run):
+        return [each for time in run.times for each in self.history.inputs(time)]
+
+    def _unmet(self, run):
+        (need,) = self.sim.jobs[run.life.name].needs
+        met = ("succeeded", "skipped") if need.if_skipped == "ignore" else ("succeeded",)
+        return [time for time in self._inputs(run) if time.state not in met]
+
+    def _has_excuse(self, run):
+        """Whether the manual lets the run wait for an input that has succeeded."""
+        history, backfill = self.history, run.shown.origin.rerun
+        upstream = history.jobs.get(self.sim.jobs[run.life.name].needs[0].job)
+        if upstream is None or upstream.uid > run.shown.create_index:
+            return True
+        # An input that was old when somebody first asked for it may have been forgotten by then.
+        asked_ms = run.life.create_ms if run.is_first else run.queue_ms
+        for time in self._inputs(run):
+            own = time.by_backfill.get(backfill) if backfill else None
+            is_old = time.ms < asked_ms - memory.LEDGER_MS
+            if own is None and (is_old or memory.is_crowded_out(history, time)):
+                return True
+            if backfill and backfill not in history.repairs and own != "succeeded":
+                return True  # it needs the result of its own backfill
+        return False
+
+    def _is_in_repair_queue(self, time):
+        return any(
+            run.state == "PENDING" and not run.shown.awaits_needs
+            for run in time.unfinished
+            if run.shown.origin.rerun in self.history.repairs
+        )
+
+
+class Progress(Check):
+    """Repairs and backfills end, and a leader with nothing to do writes nothing."""
+
+    def idled(self, entries):
+        assert not entries, f"an idle leader wrote {entries} entries"
+
+    def finished(self):
+        active = list(self.history.state.wide_active.values())
+        assert not active, f"{active} never ended"
+
+
+class Replicas(Check):
+    """A leader that started from a snapshot has the state of a replica that applied every entry."""
+
+    def reviewed(self):
+        state = self.sim.cluster.leader.group.replica.state
+        if state.index == self.history.index:
+            is_equal = snapshot.snapshot(state) == snapshot.snapshot(self.history.state)
+            assert is_equal, "the leader's state differs"
+
+
+CHECKS = (Handlers, NothingLost, NoRepeats, Needs, Progress, Replicas)

@@ -1,0 +1,36 @@
+"""What the manual lets the cluster forget, or call out of date."""
+
+from tests.product_sim.long.schedules import DAY_MS
+from tocsin_node.core.store import ledger, retention
+
+LEDGER_MS = 30 * DAY_MS
+
+
+def may_be_unknown(history, time):
+    return time.ms < history.now_ms - LEDGER_MS or is_crowded_out(history, time)
+
+
+def is_crowded_out(history, time):
+    """history.md: whether later ranges, versions or failures can have filled the job's ledger."""
+    life = history.jobs[time.job]
+    versions = sum(ms >= time.ms for ms in life.versions.values())
+    unusual = sum(not each.is_plain for each in life.times.values() if each.ms >= time.ms)
+    return (
+        versions > ledger.SPANS_MAX
+        or unusual > retention.RESULTS_MAX
+        or versions + 2 * unusual >= ledger.RANGES_MAX
+    )
+
+
+def may_be_stale(history, time):
+    """Whether an input has changed since the time last ran, or a repair would change one."""
+    return any(
+        each.state != "succeeded"
+        or each.end_index > time.input_index
+        or (
+            set(each.by_backfill.values()) != {"succeeded"}
+            and max(each.by_backfill) > time.input_index
+        )
+        or may_be_stale(history, each)
+        for each in history.inputs(time)
+    )

@@ -1,0 +1,142 @@
+"""Checks of what users are shown. Forgetting may change an answer only to "unknown"."""
+
+from collections import Counter
+from itertools import pairwise
+
+from tests.product_sim.long import memory
+from tests.product_sim.long.checks import Check
+from tests.product_sim.long.schedules import between, ms, text
+
+_SAME = {
+    "covered": "succeeded",
+    "missed": "skipped",
+    **dict.fromkeys(("retry_wait", "leased", "waiting", "pending"), "unfinished"),
+}
+
+
+class View(Check):
+    """Judges the replies of one method, unless the state changed during the call."""
+
+    method = ""
+
+    def answered(self, request):
+        is_stable = request.sent_index == self.history.index
+        if request.method == self.method and is_stable and not request.error:
+            self.judge(request, request.reply)
+
+    def times(self, name, first_ms, last_ms):
+        return [t for t in self.history.jobs[name].times.values() if first_ms <= t.ms <= last_ms]
+
+    def may_show(self, time, state):
+        if state == "unknown":
+            return memory.may_be_unknown(self.history, time)
+        if state == "out_of_date":
+            return time.state == "succeeded" and memory.may_be_stale(self.history, time)
+        return _SAME.get(state, state) == time.state
+
+    def compare_counts(self, name, times, **shown):
+        actual = Counter(time.state for time in times)
+        for state, count in shown.items():
+            if count != actual[state]:
+                known = [t for t in times if t.state == state and not self.may_show(t, "unknown")]
+                assert len(known) <= count < actual[state], (
+                    f"{name} has {actual[state]} {state} times, but {count} are counted"
+                )
+
+
+class Grid(View):
+    method = "job_grid"
+
+    def judge(self, request, grid):
+        ends = [ms(each) - 1 for each in (*grid.column_time, grid.end_time)]
+        for row in grid.rows:
+            life = self.history.jobs[row.job]
+            every = sorted(life.times)
+            for cell, period in zip(row.cells, pairwise(ends), strict=True):
+                if times := [life.times[each] for each in between(every, *period)]:
+                    self._judge_cell(cell, times)
+                elif not cell.unscheduled:
+                    assert not cell.succeeded_count, f"{row.job} never ran for {cell}"
+
+    def _judge_cell(self, cell, times):
+        good = [time for time in times if time.state == "succeeded" and not time.is_out_of_date]
+        assert cell.succeeded_count <= len(good), f"{times} are not all up to date: {cell}"
+        if cell.state in ("succeeded", "covered"):
+            assert good == times, f"{times} are shown as {cell.state}"
+        elif cell.state not in ("paused", "not_due") and not cell.unscheduled:
+            is_true = any(self.may_show(time, cell.state) for time in times)
+            assert is_true, f"{times} are shown as {cell.state or 'nothing'}"
+
+
+class Audit(View):
+    method = "audit_jobs"
+
+    def judge(self, request, audits):
+        for audit in audits:
+            assert not audit.fault_count, f"{audit.name} has the faults {audit.faults}"
+            if not self.sim.jobs[audit.name].schedules:
+                continue
+            for time in self.times(audit.name, 0, ms(audit.from_time)):
+                assert self.may_show(time, "unknown"), f"the audit begins after {time}"
+            times = self.times(audit.name, ms(audit.from_time) + 1, ms(audit.through_time))
+            assert audit.occurrence_count == len(times), f"{audit} should count {len(times)} times"
+            self.compare_counts(
+                audit.name,
+                times,
+                succeeded=audit.succeeded_count,
+                failed=audit.failed_count,
+                cancelled=audit.cancelled_count,
+            )
+
+
+class Plans(View):
+    method = "repair"
+
+    def judge(self, request, plan):
+        history, period = self.history, (ms(plan.from_time), ms(plan.to_time))
+        for part in plan.jobs:
+            for problem in part.problems:
+                time = history.jobs[part.job].times.get(ms(problem.time))
+                if time is None:
+                    is_true = problem.state in ("unknown", "skipped", "missed")
+                else:
+                    is_true = self.may_show(time, problem.state) or any(
+                        result == problem.state
+                        for backfill, result in time.by_backfill.items()
+                        if backfill and backfill not in history.repairs
+                    )
+                what = time or f"{part.job} at {text(ms(problem.time))}"
+                assert is_true, f"{what} is listed as {problem.state}"
+        for name in filter(request.user.may_use, self._with_below(request.name)):
+            for time in self.times(name, *period):
+                if time.state == "succeeded" and not time.is_out_of_date:
+                    continue
+                assert not plan.complete, f"the repair is complete without {time}"
+                is_left = not (plan.run_count or time.unfinished or history.state.wide_active)
+                if is_left and self.sim.jobs[name].schedules:
+                    assert self.may_show(time, "unknown"), f"the repair leaves out {time}"
+
+    def _with_below(self, name):
+        yield name
+        for job in map(self.sim.jobs.get, self.history.jobs):
+            if any(each.job == name for each in (*job.needs, *job.after)):
+                yield from self._with_below(job.name)
+
+
+class LastResults(View):
+    method = "list_jobs"
+
+    def judge(self, request, jobs):
+        listed = {job.name: job for job in jobs}
+        for life in self.history.jobs.values():
+            if not life.last_runs or not all(run.shown.end_index for run in life.last_runs):
+                continue  # it has never ended a run, or that run is being retried
+            states = {run.state for run in life.last_runs}
+            if job := listed.get(life.name):
+                shown = job.last_run_state
+                assert shown in states, f"{life.last_runs} ended as {states}, not {shown}"
+            else:
+                assert states != {"FAILED"}, f"{life.name} is not listed as failed"
+
+
+VIEWS = (Grid, Audit, Plans, LastResults)
