@@ -1,9 +1,8 @@
 """The plan and results of a "rerun", which is a repair or a `backfill --downstream`.
 
-In a rerun, a downstream job's runs wait for the new runs of its upstream jobs, so the rerun stores
-the results of those runs itself. The ledger cannot supply them, because it does not record
-`--again` runs or times before a job was created. Run records cannot either, because they are
-evicted.
+The downstream runs of a backfill wait for that backfill's own upstream runs, even where a time
+already has a success, so the record stores how those runs ended. A time's result is in
+store/results.py.
 """
 
 from __future__ import annotations
@@ -76,6 +75,11 @@ class RerunJob(Record, frozen=True):
     def is_stale(self, time_ms: int) -> bool:
         at = bisect_left(self.stale, time_ms)
         return self.stale[at : at + 1] == (time_ms,)
+
+    def still_stale(self, after_ms: int = -1, until_ms: int = 2**53) -> list[int]:
+        """The stale times in (after_ms, until_ms] that have not run again."""
+        found = self.between(after_ms, until_ms) if self.stale else {}
+        return [ms for ms in self.stale if found.get(ms) in (RunState.PENDING, RunState.CANCELLED)]
 
     def with_state(self, time_ms: int, state: RunState) -> Self:
         at = self.place_after(time_ms - 1)

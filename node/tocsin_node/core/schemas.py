@@ -119,3 +119,14 @@ LAST_RESULTS = 8
 EXTRA_RUNS = 8
 # A triggered run did not store the digest of its request.
 TRIGGER_DIGESTS = 8
+
+# The result of a run that `after` started was lost with the run.
+AFTER_RESULTS = 8
+# A time outside the ledger got no new result, and dropping a result could uncover an older one.
+LASTING_RESULTS = 8
+# A ledger dropped old times although another job or a backfill needed them.
+KEEPS_NEEDED_TIMES = 8
+# The record of a repair was dropped while its runs waited.
+KEEPS_UNFINISHED_REPAIRS = 8
+# Only the record of a repair showed which times were out of date.
+OUT_OF_DATE_MARKS = 8

@@ -6,8 +6,8 @@ limit waits for one of its runs to finish, and blocks nothing else.
 
 from __future__ import annotations
 
-import asyncio
 import logging
+from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndBackfill, RequestKey, RerunTimes
 from tocsin_node.core.model import BulkOperation, WideKind
@@ -19,6 +19,8 @@ from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece, repair_step
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
+
+RETRY_MS_MAX = 600_000  # the longest wait before a rejected step is proposed again unchanged
 
 _OWN = RequestKey("", b"")
 # Expected rejections: the state changed after the step was planned. The next pass plans it again.
@@ -35,12 +37,19 @@ _CONFLICTS = frozenset(
 log = logging.getLogger(__name__)
 
 
+class _Rejection(NamedTuple):
+    command: Command
+    wait_ms: float
+    retry_ms: float  # on the elapsed clock
+
+
 class Backfills(LeaderLoop):
     """Advances the active backfills while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("backfills")
         self._replica = replica
+        self._rejected: dict[int, _Rejection] = {}  # by the id of the backfill
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
@@ -51,25 +60,35 @@ class Backfills(LeaderLoop):
 
     async def _pass(self) -> None:
         """Takes one step of each backfill that has room, or sleeps until the state changes."""
-        took, time_slice = False, TimeSlice(self._replica.clock)
+        clock, rejected, self._rejected = self._replica.clock, self._rejected, {}
+        took, time_slice = False, TimeSlice(clock)
         for change in list(self._replica.state.wide_active.values()):
             if change.kind is not WideKind.BACKFILL:
                 continue
-            command = self._next(change)
-            if command is not None:
+            command, last = self._next(change), rejected.get(change.id)
+            last = last if last is not None and last.command == command else None
+            if last is not None and clock.elapsed_ms() < last.retry_ms:
+                self._rejected[change.id] = last
+            elif command is not None:
                 took = True
-                (result,) = await self._replica.execute_many([command], reserved=True)
-                await self._note(change, result)
+                await self._propose(change, command, last)
             await time_slice.pause_if_expired()
         if not took:
-            await self._wake.wait(None)
+            waits = (each.retry_ms - clock.elapsed_ms() for each in self._rejected.values())
+            await self._wake.wait(min(waits, default=None))
 
-    async def _note(self, change: BulkOperation, result: object) -> None:
+    async def _propose(
+        self, change: BulkOperation, command: Command, last: _Rejection | None
+    ) -> None:
+        """Proposes a step. Each rejection of the same step doubles the wait before the next try."""
+        (result,) = await self._replica.execute_many([command], reserved=True)
         if not isinstance(result, Rejected):
             return
-        if result.reason not in _CONFLICTS:
+        wait_ms = RETRY_MS if last is None else min(2 * last.wait_ms, RETRY_MS_MAX)
+        if result.reason not in _CONFLICTS or wait_ms == RETRY_MS_MAX:
             log.error("a step of backfill %d was rejected: %s", change.id, result.message)
-        await asyncio.sleep(RETRY_MS / 1_000)
+        retry_ms = self._replica.clock.elapsed_ms() + wait_ms
+        self._rejected[change.id] = _Rejection(command, wait_ms, retry_ms)
 
     def _next(self, change: BulkOperation) -> Command | None:
         """The next command of a backfill, or None if it must wait for runs to finish."""

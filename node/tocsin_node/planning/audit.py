@@ -108,7 +108,7 @@ def copy_history(state: State, name: str) -> JobHistory:
     # The first version also covers `at` times that were already past when the job was created.
     is_first = spans[0].version == job.uid
     floor_ms = ledger.floor_ms if is_first else max(ledger.floor_ms, spans[0].from_ms)
-    specs = {span.version: state.definition(name, span.version) for span in spans}
+    specs = {each: state.definition(name, each) for each in {*ledger.versions(), job.version}}
     calendars = {version: state.calendars_of(spec) for version, spec in specs.items()}
     return JobHistory(job, floor_ms, ledger.ranges, spans, specs, calendars)
 

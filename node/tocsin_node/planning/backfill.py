@@ -10,12 +10,11 @@ from collections.abc import Iterator
 from itertools import islice
 
 from tocsin_node.core.command import AdvanceWide, BackfillRuns, RepairTimes
-from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range, RunState
+from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range, RunState, Span
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import repairs
 from tocsin_node.core.rules.backfill import Order
-from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner, windows
 from tocsin_node.planning.audit import JobHistory, copy_history, times_of
@@ -52,13 +51,13 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
                 or not excluded.excluded(time_ms // SECOND_MS),
             )
         return
-    results = state.retention.results.get(order.job) or Results(order.job)
+    results = state.retention.of(order.job)
     for kept in history.ranges:
         if kept.to_ms <= after_ms or not rules.may_run(kept):
             continue
         if kept.from_ms > until_ms:
             return
-        exclusion = history.exclusion(kept.version) if kept.version in history.specs else None
+        exclusion = history.exclusion(kept.version)
         for time_ms in _within(history, kept, after_ms, until_ms):
             is_excluded = (
                 exclusion is not None
@@ -145,6 +144,8 @@ def _divided(state: State, name: str, command: BackfillRuns, kept: Range) -> Bac
 def _within(history: JobHistory, kept: Range, after_ms: int, until_ms: int) -> Iterator[int]:
     """The nominal times of a range in (after_ms, until_ms]."""
     first_ms, last_ms = max(after_ms, kept.from_ms - 1), min(until_ms, kept.to_ms)
-    for span in history.spans:
-        if span.version == kept.version and span.until_ms > first_ms:
+    # A range can outlive the span of its version.
+    spans = [span for span in history.spans if span.version == kept.version]
+    for span in spans or [Span(kept.version, kept.from_ms - 1, kept.to_ms)]:
+        if span.until_ms > first_ms:
             yield from times_of(history, span, first_ms, last_ms)

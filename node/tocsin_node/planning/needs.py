@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import NamedTuple
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import NeededTimes
 from tocsin_node.core.model import (
     FINAL_STATES,
@@ -31,7 +32,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.calendars import EXCLUDED
-from tocsin_node.core.store.results import ResultReader
+from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.schedule import exclusion_of
@@ -206,13 +207,16 @@ class _Upstream:
         stored = state.retention.results.get(job.name)
         # The times whose result may differ from that of their neighbours.
         own = {run.nominal_time_ms or 0 for run in self._runs}
+        if (floor_ms := self._ledger.floor_ms) > job.anchor_time_ms:
+            times = (state.runs[run].nominal_time_ms for run in state.runs_by_job.get(job.name, ()))
+            own.update(time_ms for time_ms in times if time_ms and time_ms <= floor_ms)
         self._special = sorted(own.union(stored.times() if stored else ()))
         self._queued = reruns.queued(state, job)
 
     def answer(self, question: Question) -> Answer:
         job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
         rerun = self._state.reruns.get(question.rerun)
-        if question.rerun and rerun is None:
+        if self._has_lost_plan(question) and self._state.schema < schemas.LASTING_RESULTS:
             gap = Gap(Why.UNKNOWN, job.name, windows.planned_before(job, until_ms) or until_ms)
             return Answer(question, NeededTimes(job.name, after_ms, until_ms), [gap])
         part = None if rerun is None else rerun.of_job(job.name)
@@ -223,6 +227,19 @@ class _Upstream:
             after_ms = newest_ms - 1
         gaps = list(self._gaps(question, after_ms, part))
         return Answer(question, NeededTimes(job.name, after_ms, until_ms), gaps)
+
+    def _has_lost_plan(self, question: Question) -> bool:
+        """Whether a run's backfill is forgotten. It may have run times before the job existed."""
+        return bool(question.rerun) and question.rerun not in self._state.reruns
+
+    def _is_required(self, question: Question, time_ms: int) -> bool:
+        """Whether the result of a time counts. A backfill can also run times that never fired."""
+        return (
+            question.replaced
+            or self._has_lost_plan(question)
+            or self._ledger.range_at(time_ms) is not None
+            or is_forgotten(self._state, self._job, time_ms)
+        )
 
     def _newest_ms(self, until_ms: int, part: RerunJob | None) -> int | None:
         job = self._job
@@ -260,11 +277,14 @@ class _Upstream:
             time_ms: result
             for time_ms in self._special[start:end]
             if (result := self._reader.at(time_ms)) is not None
+            and (result not in FINAL_STATES or self._is_required(question, time_ms))
         }
         if part is not None:
             listed = part.between(after_ms, question.until_ms)
             if self._state.reruns[question.rerun].is_repair:  # The ledger has the last word.
                 listed = {ms: listed[ms] for ms in listed if self._ledger.range_at(ms) is None}
+                if self._state.schema >= schemas.LASTING_RESULTS:
+                    listed = {ms: self._reader.at(ms) or listed[ms] for ms in listed}
             results.update(listed)
             for run in self._runs:  # A time may have been retried or repaired since.
                 owner = self._state.reruns.get(run.origin.rerun)
@@ -281,7 +301,8 @@ class _Upstream:
     ) -> Iterator[tuple[int, int, Range | None]]:
         """The decided parts of a window, ends inclusive, with their ledger range if still kept."""
         ledger, until_ms = self._ledger, question.until_ms
-        first_ms = after_ms if question.replaced else max(after_ms, self._job.anchor_time_ms)
+        needs_all = question.replaced or self._has_lost_plan(question)
+        first_ms = after_ms if needs_all else max(after_ms, self._job.anchor_time_ms)
         if first_ms < (last_ms := min(ledger.floor_ms, until_ms)):
             yield first_ms + 1, last_ms, None
         ranges = ledger.ranges

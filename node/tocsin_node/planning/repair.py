@@ -20,16 +20,19 @@ from tocsin_node.core.model import Condition, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import holds, reruns, runs
 from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import graph, windows
 from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Judge
-from tocsin_node.planning.states import JobStates, TimeState, stale_times
+from tocsin_node.planning.states import JobStates, stale_times
+from tocsin_node.planning.timeline import TimeState
 
 TIMES_MAX = 200_000  # examined by one survey
 PROBLEMS_MAX = 20  # listed per job: this many unsuccessful times, and this many unknown ones
 NOTES_MAX = 20
+AFTER_TIMES_MAX = 2_000  # new runs of `after` jobs, which one log entry creates
 
 # The count of `JobRepair` that each state of a time belongs to. The rest are "unfinished".
 _COUNTED_AS = {
@@ -52,6 +55,8 @@ class Findings:
     times: list[int] = field(default_factory=list)  # that run because of the repair, in order
     stale: list[int] = field(default_factory=list)  # those of `times` whose inputs are repaired
     runs: list[str] = field(default_factory=list)  # to retry, for a job without a schedule
+    # Its times that have no run to retry, by the upstream job from which it inherited them.
+    after_times: dict[str, list[int]] = field(default_factory=dict)
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
 
@@ -88,6 +93,14 @@ class Survey:
                 parts[name] = RerunJob.of(name, each.job.uid, each.times, each.stale)
         return tuple(parts.values())
 
+    def after_times(self) -> tuple[tuple[str, str, tuple[int, ...]], ...]:
+        """The times that get a new run, as `BeginRepair.after_times` lists them."""
+        return tuple(
+            (name, upstream, tuple(times))
+            for name, each in self.jobs.items()
+            for upstream, times in each.after_times.items()
+        )
+
     def make(self, names: Sequence[str]) -> Iterator[None]:
         """Surveys the pipelines of these jobs. Raises TooLarge."""
         self._spans = dict.fromkeys(names, self.period)
@@ -103,6 +116,10 @@ class Survey:
                 raise TooLarge(f"more than {JOBS_MAX} jobs; backfill or retry them separately")
         if self.run_count > RUNS_MAX:
             raise TooLarge(f"more than {RUNS_MAX} runs; repair a shorter period")
+        if sum(len(times) for _, _, times in self.after_times()) > AFTER_TIMES_MAX:
+            raise TooLarge(
+                f"more than {AFTER_TIMES_MAX} new runs of `after` jobs; repair a shorter period"
+            )
 
     def _above(self, job: Job) -> list[str]:
         return [*(need.job for need in job.template.needs), *_follows(job)]
@@ -247,8 +264,8 @@ class Survey:
     def _is_stale(self, job: Job, each: TimeState) -> bool:
         """Whether a time needs one that the repair runs, or was started by one through `after`."""
         if not job.template.schedules:
-            up = self._started_by(each.run)
-            return up is not None and each.time_ms in up.times
+            times = up.times if (up := self.jobs.get(each.upstream)) else []
+            return (at := bisect_right(times, each.time_ms)) > 0 and times[at - 1] == each.time_ms
         if not graph.is_current(self.state, job):
             return False
         before_ms = windows.previous_ms(self.state, job, each.time_ms)
@@ -261,9 +278,6 @@ class Survey:
                 if time_ms > after_ms or time_ms == graph.newest_ms(self.state, up.job, until_ms):
                     return True
         return False
-
-    def _started_by(self, run: Run | None) -> Findings | None:
-        return None if run is None else self.jobs.get(run.upstream.rpartition("/")[0])
 
     def _queued(self, job: Job, first_ms: int, last_ms: int) -> set[int]:
         """The times for which an active repair or backfill has yet to create a run."""
@@ -300,9 +314,12 @@ class Survey:
         run = each.run and self.state.runs.get(each.run.name)
         is_scheduled = bool(job.template.schedules)
         if not is_scheduled:
-            if each.run is None or each.run.upstream.rpartition("/")[0] not in _follows(job):
+            if each.upstream not in _follows(job):
                 return
-            if not is_stale and (up := self._started_by(run)) and each.time_ms in up.unfinished:
+            if is_stale and kind == "unknown":
+                kind = "rerun"
+            up = self.jobs.get(each.upstream)
+            if not is_stale and up and each.time_ms in up.unfinished:
                 kind, run = "unfinished", None  # That job's run will start it again.
         if kind == "succeeded" and is_stale:
             kind = "rerun"
@@ -323,8 +340,15 @@ class Survey:
             found.times.append(each.time_ms)
             if is_stale:
                 found.stale.append(each.time_ms)
-            elif run is not None and not is_scheduled:
-                found.runs.append(run.name)
+            elif not is_scheduled:
+                self._run_after_again(found, each, run)
+
+    def _run_after_again(self, found: Findings, each: TimeState, run: Run | None) -> None:
+        """Plans the retry of an `after` job's run, or a new run if it cannot be retried."""
+        if run is not None and runs.cannot_change_definition(self.state, run) is None:
+            found.runs.append(run.name)
+        elif after_results.of(self.state, found.job.name, each.upstream).at(each.time_ms):
+            found.after_times.setdefault(each.upstream, []).append(each.time_ms)
 
     def _is_outdated(self, run: Run) -> bool:
         """Whether a waiting run has an old definition, and can take the current one."""
@@ -367,9 +391,10 @@ class Survey:
                 f"run: tocsin job resume {name}, and then repair it again"
             )
         if counts["unknown"]:
+            which = "" if job.template.schedules else " of the scheduled job above it"
             self._note(
                 f"{name} has times whose result is no longer known, which a repair never runs; "
-                "tocsin job backfill --again runs them"
+                f"tocsin job backfill --again{which} runs them"
             )
         if full and not counts.total() and job.template.schedules:
             first_ms = graph.following_ms(self.state, job, full.first_ms - 1)

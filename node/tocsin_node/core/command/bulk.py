@@ -180,6 +180,8 @@ class BeginRepair(Command, frozen=True, tag=54):
     # The names of runs that an upstream job started through `after`. The repair retries them with
     # their job's current definition.
     runs: tuple[str, ...] = ()
+    # Unsuccessful times of `after` jobs that have no run to retry: job, upstream job and times.
+    after_times: Annotated[tuple[tuple[str, str, tuple[int, ...]], ...], Since(8)] = ()
 
     @property
     def name(self) -> str:

@@ -133,6 +133,8 @@ def cannot_begin(state: State, command: BeginBackfill) -> Rejected | None:
         return refused
     if (refused := reruns.params_refusal(state, job.name)) is not None:
         return refused
+    if command.rerun and (refused := reruns.refusal(state, job.name)) is not None:
+        return refused
     if command.to_ms > job.mark_time_ms:
         return Rejected(
             Reason.NOT_DUE, f"job {job.name} is scheduled only up to {job.mark_time_ms} ms"

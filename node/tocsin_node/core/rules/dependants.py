@@ -16,13 +16,16 @@ from tocsin_node.core.model import (
     Job,
     JobSpec,
     Origin,
+    Period,
     Run,
     RunState,
     new_run,
+    utc_name,
 )
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import capacity, holds, overdue
 from tocsin_node.core.rules.sharding import ties
+from tocsin_node.core.store import after_results
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -115,16 +118,8 @@ def start(state: State, ended: Run) -> None:
         assert job is not None, f"{name} is among the dependants of {ended.job} and is no job"
         if not any(_holds(after, ended) for after in job.template.after):
             continue
-        origin = Origin(
-            Cause.AFTER,
-            nominal_time_ms=None,
-            due_time_ms=state.time_ms,
-            create_time_ms=state.time_ms,
-            create_index=state.index,
-            upstream=ended.name,
-            inherited=ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None,
-        )
-        run = new_run(job, _unused_name(state, job, ended), origin)
+        period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
+        run = new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period))
         # Skip the run if its name is taken, which can happen only before schema 7. Also skip it if
         # the job is paused and `holds.cover` merges it into a run that is already waiting.
         if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
@@ -132,6 +127,37 @@ def start(state: State, ended: Run) -> None:
         put_run(state, run)
         if job.template.finish_within_ms:
             overdue.watch(state, run)
+
+
+def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) -> None:
+    """Creates a repair's run for each inherited time that is still unsuccessful and has none."""
+    if (job := state.job(name)) is None:
+        return
+    unfinished = (*state.pending.get(name, ()), *state.active.get(name, ()))
+    busy = {
+        run.origin.inherited.nominal_time_ms
+        for run in map(state.runs.__getitem__, unfinished)
+        if run.origin.inherited and after_results.upstream_job(run) == upstream
+    }
+    kept, suffix = after_results.of(state, name, upstream), _suffix(upstream)
+    for time_ms in times:
+        series, stamp = kept.at(time_ms), utc_name(time_ms)
+        if series is not None and series.result is not RunState.SUCCEEDED and time_ms not in busy:
+            origin = _origin(state, f"{upstream}/{stamp}", series.period(time_ms))
+            run = new_run(job, f"{name}/after-{stamp}.repair-{state.index}{suffix}", origin)
+            put_run(state, run)
+
+
+def _origin(state: State, upstream: str, period: Period | None) -> Origin:
+    return Origin(
+        Cause.AFTER,
+        nominal_time_ms=None,
+        due_time_ms=state.time_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        upstream=upstream,
+        inherited=period,
+    )
 
 
 def _holds(after: After, ended: Run) -> bool:

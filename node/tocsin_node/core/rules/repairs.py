@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import backfill, bulk, capacity, checks, reruns, runs
+from tocsin_node.core.rules import backfill, bulk, capacity, checks, dependants, reruns, runs
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -46,7 +46,9 @@ def cannot_begin(state: State, command: BeginRepair) -> Rejected | None:
     for other in state.reruns.values():
         if other.id > command.seen_index and any(other.of_job(p.job) for p in command.jobs):
             return Rejected(Reason.STALE_PLAN, "another repair or backfill began concurrently")
-    return capacity.refusal(state, shares.BACKFILLS, command.name)
+    return capacity.refusal(state, shares.BACKFILLS, command.name) or reruns.refusal(
+        state, command.name
+    )
 
 
 def begin_repair(state: State, command: BeginRepair) -> Result:
@@ -69,6 +71,8 @@ def begin_repair(state: State, command: BeginRepair) -> Result:
             runs.restart(state, state.runs[name])
         elif _can_retry(state, name):
             runs.requeue(state, state.runs[name], current_definition=True)
+    for job, upstream, times in command.after_times:
+        dependants.start_again(state, job, upstream, times)
     checks.remember(state, command.request, command.name)
     return Applied(change)
 

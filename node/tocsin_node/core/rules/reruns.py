@@ -28,27 +28,79 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import capacity, checks, needs, params
+from tocsin_node.core.store import out_of_date
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 # How many `Rerun` records a namespace keeps for backfills that have created all their runs.
 KEPT_PER_NAMESPACE = 20
+# The same for records with unfinished runs. A record is never dropped while a run waits for it.
+UNFINISHED_PER_NAMESPACE = 100
+
+
+def refusal(state: State, name: str) -> Rejected | None:
+    """Rejects a new record if its namespace has too many that cannot be dropped."""
+    if state.schema < schemas.KEEPS_UNFINISHED_REPAIRS:
+        return None
+    namespace = namespace_of(name)
+    own = [each for each in state.reruns.values() if namespace_of(each.jobs[0].job) == namespace]
+    if len(own) < UNFINISHED_PER_NAMESPACE:
+        return None
+    waits = _with_unfinished_runs(state, own)
+    waiting = [each.jobs[0].job for each in own if waits.get(each.id)]
+    if len(waiting) < UNFINISHED_PER_NAMESPACE:
+        return None
+    return Rejected(
+        Reason.QUOTA_EXCEEDED,
+        f"namespace {namespace} has {len(waiting)} repairs and backfills whose runs wait for their "
+        f"needs; let one finish, or cancel the oldest: tocsin job backfill {waiting[0]} --cancel",
+    )
 
 
 def begin(
     state: State, request: str, jobs: tuple[RerunJob, ...], *, is_repair: bool = False
 ) -> None:
     """Stores the `Rerun` record of the backfill that this log entry begins, and drops old ones."""
-    namespace, kept = namespace_of(jobs[0].job), 1
-    for old in reversed(list(state.reruns.values())):
+    _drop_old(state, namespace_of(jobs[0].job))
+    rerun = state.reruns[state.index] = Rerun(state.index, request, state.time_ms, jobs, is_repair)
+    _mark_out_of_date(state, rerun)
+
+
+def _drop_old(state: State, namespace: str) -> None:
+    """Drops expired records, and those that a new one pushes out of its namespace."""
+    places, kept = dict[int, int](), 1
+    for old in reversed(state.reruns.values()):
         if old.id in state.wide_active:
             continue
         is_own = namespace_of(old.jobs[0].job) == namespace
         kept += is_own
         is_expired = old.time_ms + state.limits.run_retention_ms < state.time_ms
         if is_expired or (is_own and kept > KEPT_PER_NAMESPACE):
-            del state.reruns[old.id]
-    state.reruns[state.index] = Rerun(state.index, request, state.time_ms, jobs, is_repair)
+            places[old.id] = kept if is_own else 0
+    waits: dict[int, bool] = {}
+    if state.schema >= schemas.KEEPS_UNFINISHED_REPAIRS:
+        waits = _with_unfinished_runs(state, [state.reruns[id_] for id_ in places])
+    for id_, place in places.items():
+        if id_ not in waits or (place > UNFINISHED_PER_NAMESPACE and not waits[id_]):
+            # A repair that began under an older schema has not marked its times.
+            _mark_out_of_date(state, state.reruns.pop(id_))
+
+
+def _with_unfinished_runs(state: State, records: list[Rerun]) -> dict[int, bool]:
+    """Maps the id of each record with unfinished runs to whether one waits for its needs."""
+    waits: dict[int, bool] = {}
+    for job in dict.fromkeys(part.job for each in records for part in each.jobs):
+        for name in (*state.pending.get(job, ()), *state.active.get(job, ())):
+            if id_ := (run := state.runs[name]).origin.rerun:
+                waits[id_] = waits.get(id_) or run.awaits_needs
+    return waits
+
+
+def _mark_out_of_date(state: State, rerun: Rerun) -> None:
+    for part in rerun.jobs if state.schema >= schemas.OUT_OF_DATE_MARKS else ():
+        job = state.job(part.job)
+        if job is not None and job.uid == part.uid and (times := part.still_stale()):
+            out_of_date.mark(state, job.name, times, rerun.id)
 
 
 def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int) -> Run:

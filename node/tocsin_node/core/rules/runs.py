@@ -64,6 +64,7 @@ from tocsin_node.core.rules import (
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.store import after_results
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
 from tocsin_node.core.store.results import first_run_ended, rerun_ended
@@ -677,7 +678,9 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
     counts = not run.origin.only or run.stage.state is _FAILED
     has_streak = counts and (state.streaks or run.stage.state is _FAILED)
     streak = _count_streak(state, run) if has_streak else 0
-    if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
+    if run.origin.inherited is not None:
+        after_results.run_ended(state, run, run.origin.inherited)
+    elif run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
         if state.reruns:
             reruns.run_ended(state, run)

@@ -6,8 +6,12 @@ calendar version while it is current or a job version refers to it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
 from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span, namespace_of
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.run_index import RunIndex
@@ -37,16 +41,31 @@ def record_range(
     run: str = "",
     reason: str = "",
 ) -> None:
-    """Appends to a job's ledger, and drops ranges older than `Limits.ledger_window_ms`."""
+    """Appends to a job's ledger, and drops the ranges that are too old or too many."""
     ledger = _own_ledger(state, job)
     ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
     if not ledger.older:
         return  # the newest range is always kept
-    dropped = ledger.forget(state.time_ms - state.limits.ledger_window_ms, state.index)
+    oldest_ms = state.time_ms - state.limits.ledger_window_ms
+    if ledger.older[0].to_ms < oldest_ms and _is_needed(state, job.name):
+        oldest_ms = 0
+    dropped = ledger.forget(oldest_ms, state.index)
     for gone in dropped:
         leave_version(state, job, gone.version)
     if dropped and ledger.spans:
         _forget_spans(state, job, ledger)
+
+
+def _is_needed(state: State, name: str) -> bool:
+    """Whether a job's ledger must keep its ranges whatever their age.
+
+    A run can need times of any age, because its job may be yearly and a repair may run it again.
+    An active backfill finds its remaining times in the ledger.
+    """
+    if state.schema < schemas.KEEPS_NEEDED_TIMES:
+        return False
+    subjects = (each.subject for each in state.wide_active.values())
+    return name in state.needed_by or any(each.startswith(f"{name} ") for each in subjects)
 
 
 def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: LedgerCache) -> None:
@@ -104,6 +123,17 @@ def end_version(state: State, job: Job) -> None:
     ledger = _own_ledger(state, job)
     ledger.spans = (*ledger.spans, span)
     _forget_spans(state, job, ledger)
+    if _is_needed(state, job.name):
+        _drop_unused_payloads(state, job, ledger)
+
+
+def _drop_unused_payloads(state: State, job: Job, ledger: Ledger) -> None:
+    """Frees the payloads of versions that no run uses, so that a long ledger fills no quota."""
+    for version, uses in Counter(ledger.versions()).items():
+        past = state.versions.get((job.name, version))
+        if past is not None and past.uses == uses and past.spec.payload:
+            state.usage.payloads.add(namespace_of(job.name), -len(past.spec.payload))
+            state.versions[job.name, version] = PastVersion(replace(past.spec, payload=b""), uses)
 
 
 def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:

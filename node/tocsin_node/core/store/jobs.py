@@ -15,6 +15,7 @@ from tocsin_node.core.model import (
     Notify,
     namespace_of,
 )
+from tocsin_node.core.store import after_results
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
@@ -51,6 +52,8 @@ def put_job(state: State, job: Job) -> None:
             state.due.add(job)
         if changed:
             index_key(state, job)
+    if job.template.after:
+        after_results.job_defined(state, before, job)
     if job.deleted:
         state.tombstones[job.name] = None
     if job.watch is not None or (before is not None and before.watch is not None):

@@ -33,7 +33,7 @@ from tocsin_node.core.model import (
     RunState,
     utc_name,
 )
-from tocsin_node.core.store.retention import Results
+from tocsin_node.core.store import out_of_date
 from tocsin_node.core.store.state import State
 
 
@@ -59,12 +59,10 @@ class ResultReader:
         job = self._state.jobs.get(self._job.name)
         if job is None or job.deleted or job.uid != self._job.uid:
             return None
-        found = self._state.ledger[job.name].range_at(time_ms)
-        outcome = None if found is None else found.outcome
-        result = self._own(time_ms, ran=outcome is Outcome.RUN)
-        if result is None and found is not None and outcome is Outcome.COALESCED:
-            return _covering_result(self._state, job, nominal_ms(found.run))
-        return result
+        run = self._state.runs.get(f"{job.name}/{utc_name(time_ms)}")
+        if run is not None and run.state not in FINAL_STATES:
+            return run.state
+        return self._again.get(time_ms) or _result(self._state, job, time_ms, run)
 
     def of_covering_run(self, kept: Range) -> RunState | None:
         """Returns the result of the run that covers a COALESCED ledger range.
@@ -86,12 +84,12 @@ class ResultReader:
         """Returns a faster version of `at`, which also takes the ledger range of the time."""
         state, name = self._state, self._job.name
         looked_up = {state.runs[run].nominal_time_ms for run in state.runs_by_job.get(name, ())}
-        looked_up.update((state.retention.results.get(name) or Results(name)).times())
-        floor_ms = self.floor_ms()
+        looked_up.update(state.retention.of(name).times())
+        floor_ms, unknown_ms = self.floor_ms(), state.retention.of(name).unknown_ms
         covering: dict[str, RunState | None] = {}
 
         def result_at(time_ms: int, kept: Range) -> RunState | None:
-            if time_ms in looked_up:
+            if time_ms in looked_up or time_ms <= unknown_ms:
                 return self.at(time_ms)
             if kept.outcome is Outcome.RUN:
                 return RunState.SUCCEEDED if time_ms > floor_ms else None
@@ -101,17 +99,25 @@ class ResultReader:
 
         return result_at
 
-    def _own(self, time_ms: int, *, ran: bool) -> RunState | None:
-        state, name = self._state, self._job.name
-        run = state.runs.get(f"{name}/{utc_name(time_ms)}")
-        if run is not None and run.state not in FINAL_STATES:
-            return run.state
-        result = self._again.get(time_ms) or _stored(state, name, time_ms)
-        if result is not None or not ran:
-            return result
-        if run is not None:
-            return run.state
-        return _inferred(state, self._job, time_ms)
+
+def _result(state: State, job: Job, time_ms: int, run: Run | None) -> RunState | None:
+    """A time's result, apart from reruns in progress. `run` is its scheduled run, if stored."""
+    stored = state.retention.of(job.name)
+    if (result := stored.get(time_ms)) is not None:
+        return result
+    found = state.ledger[job.name].range_at(time_ms)
+    if found is None:
+        result = None if run is None else run.state
+    elif found.outcome is Outcome.RUN:
+        result = _inferred(state, job, time_ms) if run is None else run.state
+    elif found.outcome is Outcome.COALESCED:
+        result = _covering_result(state, job, nominal_ms(found.run))
+    return None if time_ms <= stored.unknown_ms and result in FINAL_STATES else result
+
+
+def is_forgotten(state: State, job: Job, time_ms: int) -> bool:
+    """Whether a time is in the part of a job's life that its ledger has dropped."""
+    return job.anchor_time_ms < time_ms <= state.ledger[job.name].floor_ms
 
 
 def failed_times(state: State, name: str) -> list[int]:
@@ -121,9 +127,10 @@ def failed_times(state: State, name: str) -> list[int]:
     """
     runs = map(state.runs.__getitem__, state.failed.get(name, ()))
     own = (run for run in runs if run.cause is not Cause.CHILD and not _is_again(run))
-    results = {run.nominal_time_ms: run.state for run in own}
-    if (stored := state.retention.results.get(name)) is not None:
-        results.update(stored.results().items())
+    stored = state.retention.of(name)
+    known = (run for run in own if (run.nominal_time_ms or 0) > stored.unknown_ms)
+    results = {run.nominal_time_ms: run.state for run in known}
+    results.update(stored.results().items())
     floor_ms = state.ledger[name].floor_ms
     failed = (time_ms for time_ms, result in results.items() if result is RunState.FAILED)
     return sorted(time_ms for time_ms in failed if time_ms is not None and time_ms > floor_ms)
@@ -163,7 +170,7 @@ def _keep_covering_result(state: State, job: Job, time_ms: int, result: RunState
         return
     ranges = state.ledger[job.name].ranges
     named = {kept.run for kept in ranges if kept.outcome is Outcome.COALESCED}
-    stored = state.retention.results.get(job.name) or Results(job.name)
+    stored = state.retention.of(job.name)
     results = dict(stored.covering) | {time_ms: result}
     covering = tuple(each for each in results.items() if f"{job.name}/{utc_name(each[0])}" in named)
     state.retention.put(replace(stored, covering=covering))
@@ -188,11 +195,13 @@ def rerun_ended(state: State, run: Run) -> None:
     time_ms = run.nominal_time_ms
     if state.schema < schemas.STORED_RESULTS or time_ms is None:
         return
+    out_of_date.run_ended(state, run)
     if _is_again(run):
         # A run that was cancelled before it could start leaves the old result in place.
         # A failure replaces the old result even if the run never started.
         is_failed = state.schema >= schemas.REPAIRS and run.state is RunState.FAILED
-        if (run.last_token or is_failed) and state.ledger[run.job].range_at(time_ms) is not None:
+        is_kept = state.schema >= schemas.LASTING_RESULTS or state.ledger[run.job].range_at(time_ms)
+        if (run.last_token or is_failed) and is_kept:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
             _store(state, run.job, time_ms, run.state)
@@ -211,7 +220,8 @@ def first_run_ended(state: State, run: Run) -> None:
     time_ms = run.nominal_time_ms
     if state.schema < schemas.REPAIRS or time_ms is None or _was_skipped(state, run.job, time_ms):
         return
-    if _stored(state, run.job, time_ms) is not None:
+    stored = state.retention.of(run.job)
+    if stored.get(time_ms) is not None or time_ms <= stored.unknown_ms:
         _store(state, run.job, time_ms, run.state)
     if run.covers_count > 1:
         _forget_covered(state, run)
@@ -244,7 +254,11 @@ def run_evicted(state: State, run: Run) -> None:
     if _is_again(run) or state.jobs[run.job].deleted:
         return
     result = _stored(state, run.job, time_ms)
-    if result is None and (_was_skipped(state, run.job, time_ms) or _is_old_success(state, run)):
+    if result is None and (
+        time_ms <= state.retention.of(run.job).unknown_ms
+        or _was_skipped(state, run.job, time_ms)
+        or _is_old_success(state, run)
+    ):
         return
     _store(state, run.job, time_ms, result or run.state)
 
@@ -255,9 +269,17 @@ def _stored(state: State, name: str, time_ms: int) -> RunState | None:
 
 
 def _store(state: State, name: str, time_ms: int, result: RunState) -> None:
-    stored = state.retention.results.get(name) or Results(name)
+    stored = state.retention.of(name)
     inferred = result is RunState.SUCCEEDED and _reads_as_success(state, name, time_ms)
-    state.retention.put(stored.with_result(time_ms, None if inferred else result))
+    new = stored.with_result(time_ms, None if inferred else result)
+    state.retention.put(new)
+    is_full = not inferred and new.count == stored.count and stored.get(time_ms) is None
+    if is_full and state.schema >= schemas.LASTING_RESULTS:
+        dropped_ms = min(time_ms, stored.oldest_ms())
+        run = state.runs.get(f"{name}/{utc_name(dropped_ms)}")
+        uncovered = _result(state, state.jobs[name], dropped_ms, run)
+        if uncovered not in (None, stored.get(dropped_ms) or result):
+            state.retention.put(new.unknown_up_to(dropped_ms))
 
 
 def _reads_as_success(state: State, name: str, time_ms: int) -> bool:

@@ -6,10 +6,13 @@ import struct
 from bisect import bisect_left
 from typing import Annotated
 
-from tocsin_node.core.compat import Since
-from tocsin_node.core.model import Record, RunState
+from msgspec.structs import replace
 
-RESULTS_MAX = 1_000  # the most results that are stored for one job
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model import Period, Record, RunState
+
+RESULTS_MAX = 1_000  # the most stored results for one job, or series for one upstream job
+OUT_OF_DATE_MAX = 20_000  # the most times of one job that are marked; the size of a repair
 # The most entries in `Retention.evicted`. Beyond that, they are merged under `EVERY_NAMESPACE`.
 NAMESPACES_MAX = 100_000
 EVERY_NAMESPACE = ""
@@ -17,6 +20,40 @@ EVERY_NAMESPACE = ""
 # A state's position in this tuple is stored in `Results.packed`, so do not reorder it.
 _STATES = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 _WIDTH = 8
+
+
+class Series(Record, frozen=True):
+    """Evenly spaced nominal times, both ends inclusive, whose `after` runs had the same result."""
+
+    first_ms: int
+    last_ms: int
+    step_ms: int
+    result: RunState
+    # Each run's period: how far it reaches before and after the nominal time, and its count.
+    shape: tuple[int, int, int]
+
+    def between(self, after_ms: int, until_ms: int) -> range:
+        """The times in (after_ms, until_ms]."""
+        passed = max(0, (after_ms - self.first_ms) // self.step_ms + 1)
+        return range(self.first_ms, min(until_ms, self.last_ms) + 1, self.step_ms)[passed:]
+
+    def period(self, time_ms: int) -> Period:
+        before_ms, after_ms, count = self.shape
+        return Period(time_ms, time_ms - before_ms, time_ms + after_ms, count)
+
+
+class AfterResults(Record, frozen=True):
+    """The results of a job's runs that one upstream job started. after_results.py has the rules."""
+
+    upstream: str
+    since_ms: int = -1  # when recording began, if the job already ran after `upstream` by then
+    floor_ms: int = -1  # the newest nominal time whose result was dropped
+    series: tuple[Series, ...] = ()  # oldest first, without overlaps
+
+    def at(self, time_ms: int) -> Series | None:
+        at = bisect_left(self.series, time_ms, key=lambda each: each.last_ms)
+        is_found = at < len(self.series) and self.series[at].between(time_ms - 1, time_ms)
+        return self.series[at] if is_found else None
 
 
 class Results(Record, frozen=True):
@@ -28,12 +65,25 @@ class Results(Record, frozen=True):
         covering: (nominal time, result) pairs for evicted runs that covered other occurrences. A
             run is listed if `backfill --again` gave its own time another result, because the
             covered occurrences keep the original one. None means that the result is unknown.
+        unknown_ms: up to this nominal time, a finished run does not show its time's result, because
+            a later result that replaced it may have been dropped.
+        out_of_date: for each time whose input was repaired, oldest first, two big-endian 64-bit
+            integers: the nominal time, and the log index of the repair.
     """
 
     job: str
     floor_ms: int | None = None
     packed: bytes = b""
     covering: Annotated[tuple[tuple[int, RunState | None], ...], Since(7)] = ()
+    unknown_ms: Annotated[int, Since(8)] = -1
+    out_of_date: Annotated[bytes, Since(8)] = b""
+    after: Annotated[tuple[AfterResults, ...], Since(8)] = ()
+
+    @property
+    def size(self) -> int:
+        """The approximate number of bytes in its encoding."""
+        series_count = sum(len(each.series) for each in self.after)
+        return len(self.packed) + len(self.out_of_date) + 40 * series_count
 
     @property
     def count(self) -> int:
@@ -68,7 +118,19 @@ class Results(Record, frozen=True):
             dropped_ms = int.from_bytes(packed[:_WIDTH], "big", signed=True) >> 2
             floor_ms = dropped_ms if floor_ms is None else max(floor_ms, dropped_ms)
             packed = packed[_WIDTH:]
-        return Results(self.job, floor_ms, packed, self.covering)
+        return replace(self, floor_ms=floor_ms, packed=packed)
+
+    def unknown_up_to(self, time_ms: int) -> Results:
+        """Returns a copy in which no time up to this one has a result."""
+        return replace(
+            self,
+            floor_ms=max(self.floor_ms or 0, time_ms),
+            packed=self.packed[self._find(time_ms + 1) * _WIDTH :],
+            unknown_ms=max(self.unknown_ms, time_ms),
+        )
+
+    def oldest_ms(self) -> int:
+        return self._value(0) >> 2
 
     def _find(self, time_ms: int) -> int:
         return bisect_left(range(self.count), time_ms << 2, key=self._value)
@@ -81,7 +143,7 @@ class Retention:
     """What is remembered of evicted runs. It is replicated from schema 6.
 
     Attributes:
-        results: by job. A job whose occurrences all succeeded has none.
+        results: by job. A job without `after` whose occurrences all succeeded has none.
         since_index, since_ms: when a cluster that already had jobs began to record results.
         evicted: by namespace, the highest `end_index` of any evicted run.
     """
@@ -101,8 +163,11 @@ class Retention:
         """The snapshot row that says when recording of results began; empty if that is unset."""
         return [(self.since_index, self.since_ms)] if self.since_index else []
 
+    def of(self, job: str) -> Results:
+        return self.results.get(job) or Results(job)
+
     def put(self, results: Results) -> None:
-        if results.packed or results.covering or results.floor_ms is not None:
+        if results != Results(results.job):
             self.results[results.job] = results
         else:
             self.results.pop(results.job, None)

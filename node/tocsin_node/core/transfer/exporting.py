@@ -67,7 +67,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "versions": lambda row: len(row[2].payload),
     "jobs": lambda job: len(job.payload),
     "ledger": lambda row: 100 * len(row[2]),
-    "results": lambda results: len(results.packed),
+    "results": lambda results: results.size,
     "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
     "reruns": lambda rerun: sum(len(part.packed) + 8 * len(part.stale) for part in rerun.jobs),
 }

@@ -61,7 +61,9 @@ class Repairs(ServiceBase):
                 return response
             self._require_schema(commands.BeginRepair.schema)
             runs = tuple(run for each in survey.jobs.values() for run in each.runs)
-            begin = commands.BeginRepair(key, *period, seen_index, survey.parts(job), runs)
+            begin = commands.BeginRepair(
+                key, *period, seen_index, survey.parts(job), runs, survey.after_times()
+            )
             try:
                 await self._replica.execute(begin, timeout=context.timeout_s())
             except Refused as refused:

@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import FINAL_STATES, Job, JobSpec, Run, utc_name
+from tocsin_node.core.model import Job, JobSpec, Run, utc_name
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.blocked_jobs import WAITING_MAX, after_jobs
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.graph import Graph, Member, Span
-from tocsin_node.planning.states import ORDER, JobStates, TimeState, word
+from tocsin_node.planning.states import END_MS, JobStates
+from tocsin_node.planning.timeline import ORDER, TimeState, word
 from tocsin_node.service._convert import put_time
 
 JOBS_DEFAULT, JOBS_MAX = 100, 500
@@ -143,31 +144,12 @@ def _results(
 
     It stops soon after it has found `most` results.
     """
-    if member.follows:
-        yield from _inherited(state, member.job, span, results)
-        return
     states = JobStates(state, member.job)
-    yield from states.load(*span)
+    yield from states.load(*span, only_inherited=member.follows)
     yield from states.mark_out_of_date(*span)
-    for count, each in enumerate(islice(states.times(*span), most + 1), start=1):
+    # An inherited time can lie outside the span, if its run's period reaches into it.
+    times = states.times(0, END_MS) if member.follows else states.times(*span)
+    for count, each in enumerate(islice(times, most + 1), start=1):
         results.append(each._replace(run=states.stored_run(each)))
         if count % TIMES_PER_STEP == 0:
             yield
-
-
-def _inherited(state: State, job: Job, span: Span, results: list[TimeState]) -> Iterator[None]:
-    runs = dict[int, Run]()
-    for count, run in enumerate(_runs(state, job, TIMES_MAX), start=1):
-        period = run.origin.inherited
-        if period and period.from_ms <= span.last_ms and span.first_ms <= period.to_ms:
-            other = runs.setdefault(period.nominal_time_ms, run)
-            runs[period.nominal_time_ms] = max(other, run, key=_recency)
-        if count % (8 * TIMES_PER_STEP) == 0:
-            yield
-    for time_ms, run in sorted(runs.items()):
-        covers = run.origin.inherited.count if run.origin.inherited else 0
-        results.append(TimeState(time_ms, word(run), run, covers=covers if covers > 1 else 0))
-
-
-def _recency(run: Run) -> tuple[bool, int]:
-    return run.state not in FINAL_STATES, run.end_index

@@ -17,7 +17,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import periods
 from tocsin_node.planning.causes import Causes, Sees
 from tocsin_node.planning.graph import Member
-from tocsin_node.planning.states import ORDER, JobStates, Stretch, TimeState
+from tocsin_node.planning.states import JobStates
+from tocsin_node.planning.timeline import ORDER, Stretch, TimeState
 from tocsin_node.schedule import BadSchedule, load_zone
 from tocsin_node.service._convert import put_time
 

@@ -13,7 +13,8 @@ from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.planner import latest_time
-from tocsin_node.planning.states import JobStates, TimeState
+from tocsin_node.planning.states import JobStates
+from tocsin_node.planning.timeline import TimeState
 from tocsin_node.service import _convert
 from tocsin_node.service.overview._runs import run_summary
 

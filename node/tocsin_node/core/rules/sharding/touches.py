@@ -78,7 +78,11 @@ NAMES: dict[type, _Names] = {
     **_rows(_gate, c.SetGate, c.PauseGate, c.DeleteGate),
     **_rows(_bulk_operation, c.AdvanceWide, c.EndWide, c.BackfillRuns, c.EndBackfill),
     c.BeginBackfill: _backfill,
-    c.BeginRepair: lambda state, command: [*(part.job for part in command.jobs), *command.runs],
+    c.BeginRepair: lambda state, command: [
+        *(part.job for part in command.jobs),
+        *command.runs,
+        *(job for job, _, _ in command.after_times),
+    ],
     c.CancelBackfills: lambda state, command: [command.name, *command.downstream],
     c.ApplyJobs: _batch,
     c.SendWithheld: lambda state, command: [command.job] if command.job else (),

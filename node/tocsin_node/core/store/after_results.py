@@ -1,0 +1,97 @@
+"""Records the results of runs that `after` started, for the nominal times that they inherit.
+
+Such runs have no ledger from which a success could be inferred, so every result is stored when its
+run ends. Evenly spaced times with the same result share a `Series`, and a healthy job has very few.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Job, Period, Run, RunState
+from tocsin_node.core.store import retention
+from tocsin_node.core.store.retention import AfterResults, Series
+from tocsin_node.core.store.state import State
+
+FORMER_MAX = 4  # how many upstream jobs keep their results after an edit removes them from `after`
+
+
+def upstream_job(run: Run) -> str:
+    return run.upstream.rpartition("/")[0]
+
+
+def of(state: State, job: str, upstream: str) -> AfterResults:
+    """A job's results for one upstream job. Without a record, any past time may be missing."""
+    found = (each for each in state.retention.of(job).after if each.upstream == upstream)
+    return next(found, None) or AfterResults(upstream, since_ms=state.time_ms)
+
+
+def job_defined(state: State, before: Job | None, job: Job) -> None:
+    """Begins a complete record for each upstream job that a definition adds."""
+    if state.schema < schemas.AFTER_RESULTS:
+        return
+    known = {each.upstream for each in state.retention.of(job.name).after}
+    known.update(each.job for each in (before.template.after if before else ()))
+    for after in job.template.after:
+        if after.job not in known:
+            _put(state, job, AfterResults(after.job))
+
+
+def run_ended(state: State, run: Run, period: Period) -> None:
+    """Stores a run's result. A run that was cancelled before it started replaces no other."""
+    if state.schema < schemas.AFTER_RESULTS or (job := state.job(run.job)) is None:
+        return
+    kept, time_ms = of(state, run.job, upstream_job(run)), period.nominal_time_ms
+    may_have_result = time_ms <= kept.floor_ms or kept.at(time_ms) is not None
+    if run.state is RunState.CANCELLED and not run.last_token and may_have_result:
+        return
+    shape = time_ms - period.from_ms, period.to_ms - time_ms, period.count
+    _put(state, job, with_result(kept, Series(time_ms, time_ms, 1, run.state, shape)))
+
+
+def with_result(kept: AfterResults, new: Series) -> AfterResults:
+    """Sets the result of the one time in `new`, and drops the oldest series beyond the limit."""
+    rows, time_ms = kept.series, new.first_ms
+    start = end = bisect_left(rows, time_ms, key=lambda each: each.last_ms)
+    middle = [new]
+    if start < len(rows) and (old := rows[start]).first_ms <= time_ms:
+        end += 1
+        if before := old.between(old.first_ms - 1, time_ms - 1):
+            middle.insert(0, replace(old, last_ms=before[-1]))
+        if after := old.between(time_ms, old.last_ms):
+            middle.append(replace(old, first_ms=after[0]))
+    merged = list(rows[:start])
+    for row in (*middle, *rows[end : end + 1]):
+        # Where results may be missing, a series would hide the unknown times between its own.
+        is_complete = merged and merged[-1].first_ms > max(kept.since_ms, kept.floor_ms)
+        if is_complete and (both := _joined(merged[-1], row)) is not None:
+            merged[-1] = both
+        else:
+            merged.append(row)
+    merged += rows[end + 1 :]
+    floor_ms = kept.floor_ms
+    while len(merged) > retention.RESULTS_MAX:
+        floor_ms = max(floor_ms, merged.pop(0).last_ms)
+    return replace(kept, floor_ms=floor_ms, series=tuple(merged))
+
+
+def _joined(left: Series, right: Series) -> Series | None:
+    step_ms = right.first_ms - left.last_ms
+    if (left.result, left.shape) != (right.result, right.shape):
+        return None
+    if any(each.first_ms < each.last_ms and each.step_ms != step_ms for each in (left, right)):
+        return None
+    return replace(left, last_ms=right.last_ms, step_ms=step_ms)
+
+
+def _put(state: State, job: Job, new: AfterResults) -> None:
+    stored = state.retention.of(job.name)
+    records = [*(each for each in stored.after if each.upstream != new.upstream), new]
+    current = {each.job for each in job.template.after}
+    former = [each for each in records if each.upstream not in current]
+    while len(former) > FORMER_MAX:
+        records.remove(former.pop(0))
+    state.retention.put(replace(stored, after=tuple(records)))
