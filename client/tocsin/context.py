@@ -209,7 +209,10 @@ class Context:
         """
         stopped = self.control.stopped()
         if stopped is not None:
-            raise stopped
+            try:
+                raise stopped
+            finally:
+                del stopped  # its traceback refers to this frame, and so to the handler's
 
     @property
     def stopped(self) -> ControlFlow | None:

@@ -58,6 +58,34 @@ def swallow() -> int | None:
         return None
 """
 
+THREADED_JOBS = """
+import gc
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+gc.disable()  # a collection would also close forgotten connections
+
+
+@worker.job(max_attempts=1)
+def in_threads() -> None:
+    with ThreadPoolExecutor(10) as pool:
+        list(pool.map(lambda _: backend(), range(10)))
+    thread = threading.Thread(target=backend)
+    thread.start()
+    thread.join()
+
+
+@worker.job(max_attempts=1)
+def survives_fork() -> bool:
+    with ThreadPoolExecutor(1) as pool:
+        before = pool.submit(backend).result()
+        if (child := os.fork()) == 0:
+            os._exit(0)
+        os.waitpid(child, 0)
+        return pool.submit(backend).result() == before
+"""
+
 PLACE_ORDERS = """
 from django.db import transaction
 from shop.jobs import confirm_order
@@ -116,11 +144,14 @@ class Project:
             finally:
                 process.kill()
 
-    def restart_database(self):
-        """Returns how many connections it broke. Each of the worker's threads can have one."""
+    def connections(self):
         query = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'"
         with psycopg.connect(f"host={self.postgres.folder} user=tocsin dbname=postgres") as db:
-            (others,) = db.execute(query).fetchone()
+            return db.execute(query).fetchone()[0]
+
+    def restart_database(self):
+        """Returns how many connections it broke. Each of the worker's threads can have one."""
+        others = self.connections()
         self.postgres.stop()
         self.postgres.start()
         return others
@@ -182,6 +213,21 @@ def test_the_worker_survives_database_restarts(deployed):
             failed += sum(fails(client, job) for _ in range(RUNS))
             print(f"after {job}: {failed} failed runs, {broken} broken connections")
             assert failed <= broken < RUNS
+
+
+def test_connections_are_reused_and_end_with_their_threads(deployed):
+    project, client = deployed
+    project.jobs.write_text(project.jobs.read_text() + EXTRA_JOBS + THREADED_JOBS)
+    project.manage("tocsin_sync")
+    for job in ("count_orders", "count_unconfirmed"):
+        client.delete_job(job, cancel_active_runs=True)
+    with project.worker():
+        result(client, "in_threads")
+        assert result(client, "survives_fork") is True
+        until(lambda: project.connections() == 0)
+        first = result(client, "backend")
+        time.sleep(3)  # the runs of a quiet worker
+        assert (result(client, "backend"), project.connections()) == (first, 1)
 
 
 def test_the_example_runs_and_is_redeployed(deployed):

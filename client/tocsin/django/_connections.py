@@ -2,11 +2,18 @@
 
 A plain handler keeps its thread's connections for as long as `CONN_MAX_AGE` allows. An async
 handler gets a thread of its own for the ORM, like an ASGI request, so its connections end with it.
+Django leaves the connections of a thread that has ended to the garbage collector. In a worker they
+are closed at once, also for the threads that a handler starts.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
+import os
+import threading
+import weakref
 from collections.abc import Awaitable
 from contextvars import ContextVar
 
@@ -15,14 +22,50 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 from django.apps import apps
 from django.core.cache import close_caches
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
 
 from tocsin.context import Context
 from tocsin.worker import _process
 
 _orm_thread: ContextVar[ThreadSensitiveContext] = ContextVar("tocsin_django_orm_thread")
+_local = threading.local()
+
+
+class _ThreadConnections:
+    """Closes a thread's connections when Python discards its thread-local data, as it ends."""
+
+    def __init__(self) -> None:
+        self.opened: weakref.WeakSet[BaseDatabaseWrapper] = weakref.WeakSet()
+        weakref.finalize(self, _close_own, self.opened, _this_thread()).atexit = False
+
+
+def _this_thread() -> tuple[int, int]:
+    return os.getpid(), threading.get_ident()
+
+
+def _close_own(opened: weakref.WeakSet[BaseDatabaseWrapper], owner: tuple[int, int]) -> None:
+    if owner != _this_thread():
+        return  # a forked child discards other threads' data, but shares their sockets
+    for connection in opened:
+        if not connection.allow_thread_sharing:
+            with contextlib.suppress(db.Error):
+                connection.close()
+
+
+def _note_connection(connection: BaseDatabaseWrapper, **_: object) -> None:
+    if not hasattr(_local, "connections"):
+        _local.connections = _ThreadConnections()
+    _local.connections.opened.add(connection)
+
+
+@functools.cache
+def _watch_connections() -> None:
+    connection_created.connect(_note_connection)
 
 
 def before_attempt(context: Context) -> Awaitable[None] | None:
+    _watch_connections()
     if _in_event_loop():
         return _open_orm_thread()
     db.reset_queries()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import copy
 import functools
 import inspect
 import json
@@ -298,6 +299,11 @@ class Attempt(Control):
         for tee in list(tees.values()):
             tee.finish()
 
+    def _release_frames(self) -> None:
+        """Drops the references that would keep an ended handler's variables alive in a cycle."""
+        self._callbacks = ()
+        self._cause = copy.copy(self._cause)  # a copy has no traceback
+
     def field(self, name: str) -> object:
         if name in FIELDS:
             return self._assignment.field(name, self._index)
@@ -348,6 +354,8 @@ class Attempt(Control):
         except BaseException as error:
             report = self.from_error(error)
             retire = not handler.in_process
+        if self._callbacks or self._cause:
+            self._release_frames()
         self._services.ends.add([(self._lease, report)])
         return retire
 
@@ -461,6 +469,8 @@ class Attempt(Control):
     def done(self, value: Any, error: BaseException | None) -> None:
         if self._tees is not None:
             self._finish_printing()
+        if self._callbacks or self._cause:
+            self._release_frames()
         if error is None and value is None:  # fast path: most handlers return None
             self._services.ended.append((self._lease, b""))
             return

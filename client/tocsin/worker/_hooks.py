@@ -48,6 +48,7 @@ class Hooks:
                 except BaseException as failure:
                     _log_failure(context, failure)
                     on_failed_cleanup()
+            del error  # its traceback refers to this frame
 
     async def around_async(self, context: Context, call: Callable[[], Awaitable[_T]]) -> _T:
         """Runs the `before` hooks, awaits `call`, and runs the `after` hooks even on failure."""
@@ -69,6 +70,7 @@ class Hooks:
                     raise
                 except BaseException as failure:
                     _log_failure(context, failure)
+            del error  # its traceback refers to this frame
 
 
 def check_hook(function: Callable[..., Any], *parameters: str) -> None:

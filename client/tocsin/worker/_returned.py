@@ -27,7 +27,9 @@ def result_of(
         loop: The loop of the async handlers, which runs on another thread. Default: a new one.
     """
 
-    async def run() -> tuple[Any, BaseException | None]:
+    errors: list[BaseException] = []
+
+    async def run() -> Any:
         task, own = asyncio.current_task(), asyncio.get_running_loop()
         assert task is not None, "must run inside an asyncio task"
 
@@ -36,18 +38,19 @@ def result_of(
 
         unregister = context.on_stop(cancel)
         try:
-            return await awaited(coroutine), None
-        # Return the error instead of raising it, because a `SystemExit` raised in a task would stop
+            return await awaited(coroutine)
+        # Store the error instead of raising it, because a `SystemExit` raised in a task would stop
         # the event loop.
         except BaseException as error:
-            return None, error
+            errors.append(error)
+            return None
         finally:
             unregister()
 
     if loop is None:
-        value, error = asyncio.run(run())
+        value = asyncio.run(run())
     else:
-        value, error = asyncio.run_coroutine_threadsafe(run(), loop).result()
-    if error is not None:
-        raise error
+        value = asyncio.run_coroutine_threadsafe(run(), loop).result()
+    if errors:
+        raise errors.pop()  # a variable would form a cycle with the traceback
     return value

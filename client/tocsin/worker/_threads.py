@@ -8,13 +8,16 @@ process alive.
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 IDLE_S = 2.0  # a thread exits after this long without work
+# Replaces IDLE_S inside `kept`, so that a job on a minute's schedule reuses its connections.
+KEPT_IDLE_S = 90.0
 
 
 class BlockingCall(Protocol):
@@ -51,6 +54,19 @@ class ThreadRunner:
         # that surplus threads time out.
         self._idle: dict[threading.Event, None] = {}
         self._has_standby = False  # a thread was woken or started, and has not taken a call yet
+        self._is_kept = False
+
+    @contextlib.contextmanager
+    def kept(self) -> Iterator[None]:
+        """Keeps idle threads for longer inside the block, and ends them when it exits."""
+        self._is_kept = True
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._is_kept = False
+                for woken in self._idle:
+                    woken.set()
 
     def add(self, calls: Iterable[BlockingCall]) -> None:
         with self._lock:
@@ -88,9 +104,9 @@ class ThreadRunner:
             if is_retired:
                 self._ensure_standby()
                 return
-            woken.wait(IDLE_S)
+            woken.wait(KEPT_IDLE_S if self._is_kept else IDLE_S)
             with self._lock:
-                if not woken.is_set():
+                if woken in self._idle:  # it was not chosen for a call
                     del self._idle[woken]
                     return
                 woken.clear()

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import gc
 import importlib.metadata
 import itertools
 import logging
@@ -20,7 +19,7 @@ import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -45,6 +44,7 @@ from tocsin.worker._attempt import (
     WorkerServices,
 )
 from tocsin.worker._executor import LoopQueue, Runner
+from tocsin.worker._garbage import Collector
 from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
@@ -59,12 +59,6 @@ __all__ = ["Retry", "Worker"]
 log = logging.getLogger("tocsin.worker")
 
 _HANDLER_NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
-# The interpreter's default garbage collection thresholds.
-GC_DEFAULT = (2000, 10, 10) if sys.version_info >= (3, 13) else (700, 10, 10)
-_GC_DEFAULT_INCREMENTAL = (2000, 10, 0)  # the incremental collector of Python 3.14 has no third one
-# The garbage collector's threshold during `Worker.run`: it collects when allocations exceed
-# deallocations by this many objects.
-GC_ALLOCATIONS = 50_000
 # The default time that a handler's process has to stop before it gets SIGKILL.
 GRACE = timedelta(seconds=10)
 
@@ -176,6 +170,7 @@ class Worker(Application):
         # loop.
         self._begun: LoopQueue[list[Attempt]] | None = None
         self._services: WorkerServices | None = None
+        self._collector = Collector()
         self._clock = boottime
         self._environment = Environment()
 
@@ -349,8 +344,8 @@ class Worker(Application):
         stops them, and a third kills the process. Signals are handled only on the main thread.
 
         Log records of level INFO and above are printed to stderr if the program has no log handler
-        for them. This method also makes the garbage collector run less often, unless the program
-        has changed its thresholds. `serve` does neither.
+        for them. This method also has garbage collected after attempts end, and less often while
+        they run. `serve` does neither.
 
         Raises:
             ApiError: The cluster rejected the worker.
@@ -365,7 +360,7 @@ class Worker(Application):
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
         _logging.print_by_default()
-        with _raised_gc_threshold():
+        with self._collector.running():
             asyncio.run(self._run())
 
     async def serve(self, stop: asyncio.Event | None = None) -> None:
@@ -392,6 +387,7 @@ class Worker(Application):
         try:
             with (
                 _signals.reset_in_children(),
+                self._threads.kept(),
                 _logging.serving(
                     capture=self.capture_logging, capture_printing=bool(self.capture_printing)
                 ),
@@ -457,11 +453,14 @@ class Worker(Application):
         identity = self._identity()
         session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
+
+        def ended(some: list[list[Ended]]) -> None:
+            session.ended(list(itertools.chain(*some)))
+            self._collector.attempts_ended()
+
         # Each item of this queue is a list of reports, which is cheaper than queueing every report
         # separately.
-        ends: LoopQueue[list[Ended]] = LoopQueue(
-            session.soon, lambda some: session.ended(list(itertools.chain(*some)))
-        )
+        ends: LoopQueue[list[Ended]] = LoopQueue(session.soon, ended)
         self._services = WorkerServices(
             self.worker_id,
             self._environment,
@@ -578,24 +577,6 @@ def _check_encodable(name: str, text: str) -> None:
         text.encode()
     except UnicodeEncodeError:
         raise ValueError(f"{name} contains {text!r}, which cannot be encoded as UTF-8") from None
-
-
-@contextlib.contextmanager
-def _raised_gc_threshold() -> Iterator[None]:
-    """Raises the garbage collector's threshold, unless the program has changed it.
-
-    Each run's objects live until its report is acknowledged. At the default threshold, the
-    collector would repeatedly scan the objects of thousands of active runs.
-    """
-    before = gc.get_threshold()
-    if before not in (GC_DEFAULT, _GC_DEFAULT_INCREMENTAL):
-        yield
-        return
-    gc.set_threshold(GC_ALLOCATIONS, *before[1:])
-    try:
-        yield
-    finally:
-        gc.set_threshold(*before)
 
 
 async def _quietly(session: ShardSessions) -> None:
