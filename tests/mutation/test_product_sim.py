@@ -20,7 +20,7 @@ from tocsin_node.core.rules import (
     silence,
     withheld,
 )
-from tocsin_node.core.store.results import ResultReader
+from tocsin_node.core.store import results
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.service.jobs import _pauses
 from tocsin_node.service.jobs._backfills import Backfills
@@ -89,9 +89,9 @@ MUTATIONS = (
     ),
     Mutation(
         "running one time again marks the times that its run covered",
-        ResultReader.at,
-        "_covering_result(self._state, job, nominal_ms(found.run))",
-        "self._own(nominal_ms(found.run), ran=True)",
+        results._result,
+        "_covering_result(state, job, nominal_ms(found.run))",
+        "ResultReader(state, job).at(nominal_ms(found.run))",
         noticed_by=_by("Ledger", "Needs"),
     ),
     Mutation(

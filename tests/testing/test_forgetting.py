@@ -1,5 +1,7 @@
 """Needs, repairs and the grid give the same answers after runs and other records are evicted."""
 
+import asyncio
+import threading
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -9,8 +11,9 @@ from tests.testing.test_repair import DAILY, counts, repaired
 from tocsin import Job, Need, Worker
 from tocsin.errors import ApiError
 from tocsin.testing import Cluster
-from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules import backfill, reruns
 from tocsin_node.core.store import ledger, retention
+from tocsin_node.leader import backfills
 
 MONTHLY = "0 1 1 * *"
 
@@ -252,3 +255,23 @@ async def test_a_time_stays_out_of_date_until_it_runs(p, monkeypatch, most, stat
     await repaired(p, "ingest", day(1))
     assert p.of("report") == again
     assert await shown(p, "report", 2) == ["succeeded"]
+
+
+async def test_a_step_that_is_always_rejected_is_proposed_ever_more_rarely(p, monkeypatch):
+    tries, can_divide, accepted = [], backfill.can_divide, threading.Event()
+
+    def reject_five(*arguments):
+        tries.append(asyncio.get_running_loop().time() * 1_000)
+        if len(tries) > 5:
+            accepted.set()
+        return accepted.is_set() and can_divide(*arguments)
+
+    monkeypatch.setattr(backfills, "RETRY_MS", 10)
+    monkeypatch.setattr(backfill, "can_divide", reject_five)
+    await p.job("a", DAILY)
+    await skip(p, ["a"], "01 12:00")
+    await p.client.repair("a", day(1))
+    assert await asyncio.to_thread(accepted.wait, 60)
+    assert tries[5] - tries[4] > 150
+    await p.cluster.advance(1)
+    assert p.of("a") == ["01 01:00"]
