@@ -27,8 +27,8 @@ class Time:
     result: str = "skipped"  # or the state of the run that ended last
     unfinished: list = field(default_factory=list)  # runs
     is_plain: bool = True  # it has had one run, for it alone, which did not fail
+    is_covered: bool = False  # a run has had it among other times
     end_index: int = 0
-    end_ms: int = 0
     input_index: int = 0  # when the run that gave the result was released
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
     by_backfill: dict = field(default_factory=dict)  # its result in each backfill or repair
@@ -229,6 +229,8 @@ class History:
         for time in times:
             time.unfinished.append(run)
             time.is_plain &= run.is_first and len(run.times) == 1
+        for time in run.times:
+            time.is_covered |= len(run.times) > 1
 
     def _end(self, run):
         """history.md: a time has the result of the run that ended last."""
@@ -243,7 +245,7 @@ class History:
             if never_started and (time.end_index if shown.upstream else "~" in shown.name):
                 continue
             time.result, time.input_index = result, run.input_index
-            time.end_index, time.end_ms = self.index, self.now_ms
+            time.end_index = self.index
         if result == "succeeded" and shown.origin.rerun in self.repairs:
             self._outdate(run, shown.origin.rerun)
 

@@ -54,7 +54,9 @@ class Grid(View):
             every = sorted(life.times)
             for cell, period in zip(row.cells, pairwise(ends), strict=True):
                 if times := [life.times[each] for each in between(every, *period)]:
-                    self._judge_cell(cell, times)
+                    # An `after` run appears only at its nominal time, whatever it covers.
+                    if row.scheduled or cell.state or not all(t.is_covered for t in times):
+                        self._judge_cell(cell, times)
                 elif not cell.unscheduled:
                     assert not cell.succeeded_count, f"{row.job} never ran for {cell}"
 
