@@ -51,10 +51,13 @@ if c.SCHEMA >= 6:
     MODULES += (copies, movement, rerun, sharding, retention, transfers)
 
 if c.SCHEMA >= 7:
+    from tocsin_node.core import cluster_records, incidents, relay, silence
     from tocsin_node.core.snapshot import layout
     from tocsin_node.core.snapshot.loading import LOADERS
+    from tocsin_node.planning.backfill import repair_step
 
     MODULES += (c.access, c.base, c.bulk, c.cluster, c.jobs, c.runs, c.shards, layout)
+    MODULES += (cluster_records, incidents, relay, silence)
 else:
     layout, LOADERS = snapshot, snapshot._LOADERS
 
@@ -169,6 +172,10 @@ class History:
             await self.sign_ins()
             await self.evictions()
             await self.shards()
+        if c.SCHEMA >= 7:
+            await self.repairs()
+            await self.silent_pauses()
+            await self.incidents()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -560,15 +567,21 @@ class History:
 
         async def advance(epoch: int, step: str) -> None:
             tries = self.state.moves.departure.tries
-            await self.do(c.AdvanceDeparture(epoch, movement.Step(step), tries))
+            command = c.AdvanceDeparture(epoch, movement.Step(step), tries)
+            job = f"{self.namespace}/job"
+            if c.SCHEMA >= 7 and step == "purging" and job in self.state.jobs:
+                command = replace(command, jobs=(job,))
+            await self.do(command)
 
         epoch = await depart((own,) if own == "first" else names, "quiet", "waiting")
         await self.do(c.AbortDeparture(epoch, "why", True))
         await self.do(c.ReportMove(epoch, movement.MoveState.ABORTED, "why", True))
         epoch = await depart(names, "quiet", "sealed")
         pieces = list(filter(None, transfer.export(self.state, names)))
-        for step in "released", "purging", "ended":
-            await advance(epoch, step)
+        await advance(epoch, "released")
+        while self.state.moves.departure.step != "purged":
+            await advance(epoch, "purging")
+        await advance(epoch, "ended")
         await self.do(c.ReportMove(epoch, movement.MoveState.MOVED, "", True))
 
         for outcome in movement.MoveState.FAILED, movement.MoveState.MOVED:
@@ -593,6 +606,61 @@ class History:
         epoch = self.state.moves.arrival.epoch
         while not await self.do(c.ActivateArrival(epoch, self.now_ms - 7, self.now_ms - 100)):
             pass
+
+    async def repairs(self) -> None:
+        """Cancels one repair, and leaves another in progress."""
+        for name in "repair-cancelled", "repaired":
+            job = await self.create(name, schedules=EVERY, misfire=m.Misfire.SKIP)
+            self.now_ms += 120_000
+            await self.do(self.fire(job))
+            missed = self.state.ledger[job].ranges[0]
+            times = range(missed.from_ms, missed.to_ms + 1, 10_000)
+            part = rerun.RerunJob.of(job, self.at(job)[1], times, times[-1:])
+            await self.do(c.BeginRepair(self.key(), times[0], times[-1], self.state.index, (part,)))
+            await self.do(repair_step(self.state, self.state.index, part, 2))
+            if name == "repair-cancelled":
+                await self.do(c.CancelBackfills(self.key(), job, ()))
+        job = await self.create(
+            "partial",
+            fan_out=m.FanOut(3, stop_on_failure=True),
+            params=(m.Param("day", "DATE", today_zone=ZONE),),
+        )
+        later = {"delay_ms": m.DAY_MS, "default_args": ("a",), "only": ("1",)}
+        later |= {"version": self.state.jobs[job].version, "params": b'{"day":"2025-06-15"}'}
+        run = await self.do(c.TriggerJob(self.key(), job, b'{"a":1}', **later))
+        await self.do(c.RescheduleRun(self.key(), run.name, 2 * m.DAY_MS, START_MS))
+
+    async def silent_pauses(self) -> None:
+        """Each job fails during its pause. Only the first pause ends."""
+        for name, duration_ms in ("was-silent", 1_000), ("silent", 9_000 * m.DAY_MS):
+            job = await self.create(name)
+            await self.create(f"{name}-events", notify=m.Notify((m.EventKind.DEAD_LETTER,), (job,)))
+            run, planned = await self.trigger(job), self.plan(planner.settle, job)
+            pause = {"until_ms": self.now_ms + duration_ms, "silent": True}
+            await self.do(c.PauseJob(self.key(), *self.at(job), "", *planned, **pause))
+            await self.fail(run)
+            self.now_ms += 120_000
+            await self.do(c.SendWithheld(job))
+        await self.do(c.PauseGate(self.key(), m.ScopeKind.QUEUE, self.namespace, True, "", **pause))
+
+    async def incidents(self) -> None:
+        """Leaves an incident open for a subscription to all namespaces."""
+        own, self.namespace = self.namespace, access.ADMIN_NAMESPACE
+        notify = m.Notify(tuple(sorted(m.INCIDENT_EVENTS)), all_namespaces=True)
+        name, uid = self.at(await self.create(own, queue="admin-events", notify=notify))[:2]
+        self.namespace, job = own, f"{own}/runs"
+        incident = m.Incident(own, "no_worker", own, "why", "fix", (job,), 1, 2, self.now_ms, job)
+        parts = ((own, (f"no_worker {own}",)),)
+        for step in "begin", "end", "begin", "forget", "begin", "update":
+            await self.do(
+                c.ReportIncident(incidents.IncidentStep(step), name, uid, incident, parts)
+            )
+        position, shard = (self.state.index, 1), max(self.state.sharding.shards)
+        event = m.Event(m.EventKind.BLOCKED, job, 1, "", 1, self.now_ms, incident=incident)
+        await self.do(c.RelayEvents(shard, (relay.Relayed(position, name, uid, event),)))
+        await self.do(c.ConfirmRelayed(position))
+        logged = access.AccessEvent(1, 1, self.now_ms, "ann", "0" * 16, "PauseJob", job, False)
+        await self.do(c.KeepEvents(shard, (logged,)))
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

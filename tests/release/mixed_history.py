@@ -45,6 +45,9 @@ THEMES = {
 class Shard:
     """One log, with the commands of its users, its workers and its leader."""
 
+    weights = WEIGHTS
+    events = m.RELEASED_EVENTS
+
     def __init__(self, rng, theme, namespaces):
         self.rng, self.theme, self.namespaces = rng, theme, namespaces
         self.state, self.log, self.now_ms = State(), [], START_MS
@@ -54,7 +57,7 @@ class Shard:
             finished_runs=rng.choice((25, 1_000)),
             request_ids=30,
         )
-        self.apply(c.BeginTerm(1, "n1", limits, "wall"), c.UseSchema(6))
+        self.apply(c.BeginTerm(1, "n1", limits, "wall"), c.UseSchema(c.SCHEMA))
 
     def apply(self, *commands):
         """Returns the value of the last command, if it was applied."""
@@ -65,7 +68,7 @@ class Shard:
         return result.value if isinstance(result, Applied) else None
 
     def play(self, steps):
-        weights = WEIGHTS | THEMES[self.theme]
+        weights = self.weights | THEMES[self.theme]
         for action in self.rng.choices(list(weights), list(weights.values()), k=steps):
             getattr(self, action)()
 
@@ -153,7 +156,7 @@ class Shard:
     def apply_file(self, namespace):
         """The jobs of one file are created by one entry, so they share a uid."""
         specs = {f"{namespace}/j{number}": self.spec(namespace, number) for number in range(JOBS)}
-        events = m.Notify(tuple(sorted(m.RELEASED_EVENTS)), after_failures=self.rng.randrange(3))
+        events = m.Notify(tuple(sorted(self.events)), after_failures=self.rng.randrange(3))
         specs[f"{namespace}/notify"] = m.JobSpec("h", notify=events)
         items = tuple(self.definition(NO_REQUEST, *each) for each in specs.items())
         self.apply(c.ApplyJobs(self.key(), items))
@@ -292,10 +295,18 @@ class Shard:
             order = backfill.Order.read(change.subject)
             if (job := state.job(order.job)) is None or job.uid > change.id:
                 yield c.EndBackfill(NO_REQUEST, change.id, True)
-            elif remaining := reruns.remaining(state, change.id):
-                yield c.RerunTimes(change.id, remaining[0].job, remaining[0].created, 2)
-            elif (room := order.at_once - len(backfill.unfinished(state, order.job))) > 0:
-                yield piece(state, change, room) or c.EndBackfill(NO_REQUEST, change.id, False)
+            else:
+                yield from self.backfill_step(change, order)
+
+    def backfill_step(self, change, order):
+        state = self.state
+        if remaining := reruns.remaining(state, change.id):
+            yield c.RerunTimes(change.id, remaining[0].job, remaining[0].created, 2)
+        elif (room := order.at_once - len(backfill.unfinished(state, order.job))) > 0:
+            yield piece(state, change, room) or c.EndBackfill(NO_REQUEST, change.id, False)
+
+    def departure_step(self, epoch, step):
+        return c.AdvanceDeparture(epoch, step, self.state.moves.departure.tries)
 
     def timeouts(self):
         state = self.state
@@ -322,7 +333,7 @@ def move(home, target, namespace):
     target.apply(c.BeginArrival(epoch, (namespace,), 0))
 
     def advance(step):
-        home.apply(c.AdvanceDeparture(epoch, step, home.state.moves.departure.tries))
+        home.apply(home.departure_step(epoch, step))
         return home.state.moves.departure.step
 
     advance(Step.QUIET)
@@ -398,9 +409,9 @@ SCRIPTS = (
 )
 
 
-def play(seed):
+def play(shard_type, seed):
     rng, theme = random.Random(seed), list(THEMES)[seed % len(THEMES)]
-    home, target = Shard(rng, theme, ["a", "b"]), Shard(rng, theme, ["b"])
+    home, target = shard_type(rng, theme, ["a", "b"]), shard_type(rng, theme, ["b"])
     target.apply(c.BeginTerm(2, "n1", m.Limits(pending_runs=1_000), "wall"))
     home.apply(*(c.JoinHost(host, ("default",), "", ()) for host in HOSTS[:2]))
     for namespace in home.namespaces:
@@ -412,9 +423,13 @@ def play(seed):
     return [home.log, target.log]
 
 
-if __name__ == "__main__":
-    logs = [log for seed in sys.argv[2:] for log in play(int(seed))]
-    for script in SCRIPTS:
-        script(shard := Shard(random.Random(0), "mixed", ["a"]))
+def main(shard_type, *more_scripts):
+    logs = [log for seed in sys.argv[2:] for log in play(shard_type, int(seed))]
+    for script in SCRIPTS + more_scripts:
+        script(shard := shard_type(random.Random(0), "mixed", ["a"]))
         logs.append(shard.log)
     Path(sys.argv[1]).write_bytes(msgspec.msgpack.encode(logs))
+
+
+if __name__ == "__main__":
+    main(Shard)

@@ -13,11 +13,11 @@ import pytest
 from tests.properties import test_groups, test_histories
 from tests.release import replay
 from tests.support.log import single_commands
-from tests.support.released import V0_3, each_release, python
+from tests.support.released import V0_3, V0_4, each_release, python
 from tocsin_node.core import command
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
-MIXED_HISTORY = Path(__file__).with_name("mixed_history.py")
+WRITERS = {V0_3: "mixed_history.py", V0_4: "repair_history.py"}
 
 
 def assert_same(released, path):
@@ -42,9 +42,9 @@ def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path
     assert_same(released, path)
 
 
-@pytest.mark.parametrize("release", [V0_3], ids=str)
+@pytest.mark.parametrize("release", WRITERS, ids=str)
 @pytest.mark.parametrize("first_seed", range(0, 16 * HISTORIES, 4))
-def test_combined_features_of_schema_6_apply_as_in_the_release(first_seed, released, tmp_path):
-    path = tmp_path / "logs"
-    python(released, MIXED_HISTORY, path, *map(str, range(first_seed, first_seed + 4)))
+def test_combined_features_apply_as_in_the_release(first_seed, release, released, tmp_path):
+    path, writer = tmp_path / "logs", Path(__file__).with_name(WRITERS[release])
+    python(released, writer, path, *map(str, range(first_seed, first_seed + 4)))
     assert_same(released, path)

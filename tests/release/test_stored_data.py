@@ -102,8 +102,9 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
     in_journal, in_snapshot = set(words(content["journal"])), set(words(content["snapshot"]))
     assert set(formats["commands"]) - in_journal == set()
     assert set(formats["records"]) - in_journal - in_snapshot == set()
-    # Only the shards in `sharded.tar.gz` have an id.
-    assert set(formats["sections"]) - set(content["snapshot"]) <= {"shard"}
+    # Only the shards in `sharded.tar.gz` have an id, and the home shard relays nothing.
+    elsewhere = {"shard", "relay_copies", "relay_outbox", "relay_dropped"}
+    assert set(formats["sections"]) - set(content["snapshot"]) <= elsewhere
     values = {value for each in formats["enums"].values() for value in each}
     unused = {"job", "key"}  # scopes that are never stored
     if release.schema >= 6:  # A state keeps only its newest move, in one step.
