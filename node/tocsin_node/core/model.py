@@ -718,6 +718,9 @@ class RunProgress(Record, frozen=True):
     released_to_ms: Annotated[int, Since(6)] = 0
     family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
     extra: Annotated[Extra, Since(8)] = Extra.NO
+    # Since when the run's `needs_timeout` is stopped, or 0; and the length of its earlier stops.
+    timeout_stop_time_ms: Annotated[int, Since(8)] = 0
+    timeout_stopped_ms: Annotated[int, Since(8)] = 0
 
 
 class Run(Record, frozen=True):
@@ -784,6 +787,12 @@ class Run(Record, frozen=True):
             and self.origin.cause in SCHEDULED_CAUSES
             and self.stage.released_to_ms < (self.origin.covers_to_ms or 0)
         )
+
+    @property
+    def is_rerun(self) -> bool:
+        """Whether a repair, backfill or manual retry asked for this run of a scheduled time."""
+        cause = self.origin.cause
+        return cause in SCHEDULED_CAUSES if self.stage.hand_retry_count else cause is Cause.BACKFILL
 
     @property
     def is_parent(self) -> bool:

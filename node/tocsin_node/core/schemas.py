@@ -130,3 +130,15 @@ KEEPS_NEEDED_TIMES = 8
 KEEPS_UNFINISHED_REPAIRS = 8
 # Only the record of a repair showed which times were out of date.
 OUT_OF_DATE_MARKS = 8
+# A run's `needs_timeout` could not be stopped.
+STOPS_NEEDS_TIMEOUT = 8
+# A repaired or retried run covered new times, and counted toward the limit of `queue_all`.
+RERUNS_COVER_NOTHING = 8
+# A run's period could span times that were missed, skipped or given to another run.
+UNBROKEN_PERIODS = 8
+# A run could cover times on both sides of a restore.
+SPLITS_AT_RESTORE = 8
+# Any success discarded a held-back `dead_letter`, even if its time still failed.
+REPORTS_OPEN_TIMES = 8
+# After an edit, an `each_host` run that forbids overlap could overlap an `allow` run.
+EACH_HOST_EXCLUDES = 8
