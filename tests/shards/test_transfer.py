@@ -424,6 +424,6 @@ def test_buckets_stay_in_order_whatever_the_order_of_their_keys(monkeypatch):
             assert stored.close(key) == {"key": key}
         else:
             stored.open(key)["key"] = key
-        assert [each["key"] for each in stored.in_order()] == sorted(stored)
+        assert [stored[key]["key"] for key in stored.sorted_keys()] == sorted(stored)
         assert stored.first() == min(stored)
         assert stored.first_from(30) == min((key for key in stored if key >= 30), default=None)

@@ -67,6 +67,7 @@ BOUNDS = {
     "rules.dependants.DEPENDANTS_MAX": Bound(2, "refusal", "len(others) >= DEPENDANTS_MAX"),
     "rules.dependants.LAST_PART_CHARS_MAX": Bound(20),
     "rules.dependants.UPSTREAM_MAX": Bound(3),
+    "rules.eviction.EXTRA_BYTES_MAX": Bound(8, "_evict_extra_bytes", "extras.bytes.total > most"),
     "rules.eviction.OUTPUTS_DROPPED_MAX": Bound(1, "evict_outputs", "not left"),
     "rules.eviction.SHELVED_MAX": Bound(4, "_victims", "shelved_left <= 0"),
     "rules.eviction.SPARED_MAX": Bound(1, "_victims", "not spares_left"),

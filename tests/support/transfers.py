@@ -183,6 +183,9 @@ def view(state, namespace):
                 "streaks",
                 "reported",
                 "dropped_events",
+                "dropped_runs",
+                "last_runs",
+                "dismissed",
                 "pause_times",
                 "withheld",
             )

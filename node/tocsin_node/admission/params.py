@@ -16,7 +16,7 @@ from tocsin.v1 import job_pb2
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 from tocsin_node.admission.errors import Violations
-from tocsin_node.core.model import SECOND_MS, JobSpec, Param, Run
+from tocsin_node.core.model import SECOND_MS, Extra, JobSpec, Param, Run
 from tocsin_node.planning.windows import zone_of
 from tocsin_node.schedule import BadSchedule, load_zone
 
@@ -89,6 +89,8 @@ def values_of(run: Run) -> dict[str, rules.Value]:
 
     After a retry with the current definition, the trigger may have stored others, or other types.
     """
+    if run.stage.extra is Extra.AGED_INPUT:
+        return {}
     params = run.template.params
     values, stored = _defaults(params), json.loads(run.origin.params or b"{}")
     for param in params:

@@ -10,7 +10,7 @@ from itertools import islice
 
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
 from tocsin_node.core.rules import needs
-from tocsin_node.core.store.runs import last_finished
+from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.planning.causes import Blockage, Causes, Sees
 from tocsin_node.planning.needs import Why
 
@@ -118,10 +118,12 @@ class BlockedJobs:
         last = last_finished(self._state, name, full_only=True)
         if last is None or last.state is not RunState.FAILED:
             return None
+        message, since_ms = f"upstream job {name} failed", last.end_time_ms
+        if isinstance(last, EvictedRun):
+            return Blocked(Kind.UPSTREAM_FAILED, name, message, since_ms=since_ms)
         root = self._causes.of_run(last, self._sees)
         if root is not None and root.is_named and root.run:
             return self._blocked(root)
-        message, since_ms = f"upstream job {name} failed", last.end_time_ms
         return Blocked(Kind.UPSTREAM_FAILED, name, message, failed_run=last.name, since_ms=since_ms)
 
 

@@ -23,6 +23,7 @@ from tocsin_node.core.model import (
     Condition,
     Event,
     EventKind,
+    Extra,
     FanOut,
     Incident,
     Job,
@@ -44,7 +45,7 @@ from tocsin_node.core.rules import children, silence
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
-from tocsin_node.core.store.runs import last_finished
+from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service._exclusions import note_of
 
@@ -110,7 +111,10 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     if (last := last_finished(state, stored.name)) is not None:
         proto.last_run, proto.last_run_state = last.name, RUN_STATE[last.state]
         put_time(proto.last_run_time, last.end_time_ms)
-    proto.dead_letter_count = len(state.failed.get(stored.name, ()))
+    proto.dead_letter_count = dead_letter_count(state, stored.name)
+    if (dropped := state.dropped_runs.get(stored.name)) is not None:
+        proto.dropped_run_count = dropped.count
+        put_time(proto.last_dropped_run_time, dropped.time_ms)
     if (dropped := state.dropped_events.get(stored.name)) is not None:
         proto.dropped_event_count = dropped.count
         put_time(proto.last_dropped_event_time, dropped.time_ms)
@@ -277,6 +281,7 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         upstream=stored.upstream,
         checkpoint_size=len(stored.checkpoint),
         hand_retry_count=stored.hand_retry_count,
+        erased=stored.stage.extra >= Extra.AGED,
         awaits_needs=stored.awaits_needs and stored.state is RunState.PENDING,
     )
     if stored.state is not RunState.SUCCEEDED and (job := state.job(stored.job)) is not None:

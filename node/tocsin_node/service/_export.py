@@ -102,9 +102,10 @@ async def _finished(
     """Yields the retained runs after a position, up to those that had ended when the scan began."""
     until_index, from_index, count = state.index, after[0], 0
     while from_index <= until_index:
-        if parent.job and not with_children:
+        if parent.job and not with_children and parent.job not in state.extras.undone:
             own = state.run_indexes.get(parent.job)
-            names, from_index = [*own.done, *own.failed] if own else [], until_index + 1
+            names = [*own.done, *own.failed] if own else []
+            from_index = until_index + 1
         elif (bucket := state.finished.bucket_from(from_index)) is not None:
             names, from_index = bucket
         else:

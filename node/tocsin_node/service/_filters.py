@@ -40,7 +40,7 @@ from tocsin_node.core.model import (
     ScopeLimits,
     namespace_of,
 )
-from tocsin_node.core.store.runs import last_finished
+from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 
 LABEL = "label."
@@ -304,7 +304,7 @@ _JOB_FLAGS: Mapping[str, JobTest] = {
     "subscription": lambda job, state: job.template.notify is not None,
     "finished": lambda job, state: job.finished,
     "alert": lambda job, state: state.alerts.has(job.name),
-    "dead_letters": lambda job, state: job.name in state.failed,
+    "dead_letters": lambda job, state: dead_letter_count(state, job.name) > 0,
 }
 
 

@@ -48,6 +48,9 @@ def _locate(
     if stored is None:
         raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
     run = _convert.run(state, stored)
+    if run.erased:
+        message = f"run {name} is older than limits.run_retention, so its logs are no longer kept"
+        raise RequestError("RUN_NOT_FOUND", message, detail={"run": name})
     attempt = _runlog.find_attempt(run, request.attempt, token)
     if attempt is None:
         problem = "has no such attempt" if run.attempts else "has not started"

@@ -3,21 +3,33 @@
 From schema 6, eviction takes from the namespace that uses the most. Within that namespace, failed
 runs and each job's newest run are evicted last. The work per log entry is bounded, and later
 entries continue it.
+
+From schema 8, some runs become extra runs instead of being evicted; see store/extras.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import lru_cache, partial
 from itertools import islice
 
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Attempt, AttemptOutcome, RunProgress, RunState
-from tocsin_node.core.store.runs import retire_run, shelve_runs
+from tocsin_node.core.model import Extra, Run, RunProgress, RunState
+from tocsin_node.core.store.extras import is_undone
+from tocsin_node.core.store.runs import (
+    count_dropped,
+    leave_history,
+    oldest_aged,
+    put_extra,
+    put_quietly,
+    retire_run,
+    shelve_runs,
+)
 from tocsin_node.core.store.shelves import Shelves
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.usage import without_output
 
 # One log entry may drop this many outputs, plus one for each run that it changes.
 OUTPUTS_DROPPED_MAX = 500
@@ -29,6 +41,8 @@ SPARED_MAX = 1_000
 # entry may shelve this many runs, plus eight for each run that it changes. Runs that ended in the
 # same entry are always shelved together.
 SHELVED_MAX = 4_000
+# Extra runs may hold a quarter as many bytes as the limit on payloads, or this many without one.
+EXTRA_BYTES_MAX = 256 << 20
 
 _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
 
@@ -45,11 +59,22 @@ def evict_runs(state: State) -> None:
     _evict_oldest(state, lambda end_ms: end_ms < oldest_ms)
     if state.families.orphans:
         _evict_orphans(state)
+    if state.extras.bytes.total:
+        _evict_extra_bytes(state)
     if len(finished) > most and state.run_drops_left > 0:
         for name in _victims(state, state.usage.finished, partial(shelve_runs, state)):
-            retire_run(state, _in_job_order(state, name))
+            leave_history(state, _in_job_order(state, name))
             if len(finished) <= most or state.run_drops_left <= 0:
                 return
+
+
+def _evict_extra_bytes(state: State) -> None:
+    """Evicts extra runs, from the largest job of the largest namespace, until their bytes fit."""
+    extras, most = state.extras, state.byte_limits.payloads // 4 or EXTRA_BYTES_MAX
+    while extras.bytes.total > most and state.run_drops_left > 0:
+        job = extras.bytes.largest_job()
+        aged = oldest_aged(state, state.run_indexes[job])
+        retire_run(state, aged or next(iter(extras.undone[job])))
 
 
 def _evict_orphans(state: State) -> None:
@@ -75,6 +100,8 @@ def _in_job_order(state: State, name: str) -> str:
     own = state.index_for(run)
     if run.stage.state in _EVICTED_FIRST:
         return next(iter(own.done))
+    if run.stage.extra is Extra.UNDONE:
+        return name
     firsts = [next(iter(names)) for names in (own.done, own.failed) if names]
     return min(firsts, key=lambda each: state.runs[each].end_index)
 
@@ -83,12 +110,45 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
     """Evicts finished runs, oldest first, as long as `goes(end_time_ms)` is true."""
     # Most log entries evict nothing, so begin by fetching only the oldest run.
     count = 1
-    while state.finished and state.run_drops_left > 0:
-        for name in state.finished.oldest(count):
-            if not goes(state.runs[name].end_time_ms or 0):
+    while state.run_drops_left > 0 and (names := state.finished.oldest(count)):
+        for run in map(state.runs.__getitem__, names):
+            if not goes(run.stage.end_time_ms or 0):
                 return
-            retire_run(state, name)
+            if state.schema >= schemas.EXTRA_RUNS and _outlives_age_limit(state, run):
+                _erase(state, run)
+            else:
+                retire_run(state, run.name)
         count = state.run_drops_left
+
+
+def _outlives_age_limit(state: State, run: Run) -> bool:
+    """Whether a run is its job's newest finished one, or its job sets `keep_runs`.
+
+    A subscription's run does not, because its event holds another run's error.
+    """
+    job, own = state.jobs[run.job], state.run_indexes[run.job]
+    if job.deleted or run.stage.extra or run.origin.child or run.origin.event:
+        return False
+    is_newest = len(own.done) + len(own.failed) == 1 + state.extras.aged.get(run.job, 0)
+    return is_newest or job.template.keep_runs > 0
+
+
+def _erase(state: State, run: Run) -> None:
+    """Keeps a run without its data, because operators rely on the age limit to delete that."""
+    origin = run.origin
+    has_input = origin.payload is not None or bool(origin.params)
+    if has_input:
+        origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"")
+        if is_undone(run):
+            count_dropped(state, run.job)
+    extra = Extra.AGED_INPUT if has_input else Extra.AGED
+    stage = _erased_stage(run.stage, bool(run.result), extra)
+    put_extra(state, replace(run, origin=origin, stage=stage, result=b""))
+
+
+@lru_cache(maxsize=1)  # Runs that ended together continue to share one object.
+def _erased_stage(stage: RunProgress, had_result: bool, extra: Extra) -> RunProgress:
+    return replace(without_output(stage, had_result), checkpoint=b"", extra=extra)
 
 
 def has_excess_output(state: State) -> bool:
@@ -112,34 +172,32 @@ def evict_outputs(state: State) -> None:
     shared: dict[tuple[RunProgress, bool], RunProgress] = {}
     for name in names:
         before = state.runs[name]
-        stage, had_result = key = before.stage, bool(before.result)
+        key = before.stage, bool(before.result)
         if key not in shared:
-            attempts = tuple(_without_output(each, had_result) for each in stage.attempts)
-            shared[key] = replace(stage, attempts=attempts)
-        run = state.runs[name] = replace(before, stage=shared[key], result=b"")
-        usage.change_run(state.run_indexes[run.job].namespace, before, run)
-        if name in state.changed_runs:
-            state.changed_runs[name] = run
+            shared[key] = without_output(*key)
+        put_quietly(state, replace(before, stage=shared[key], result=b""))
         left -= 1
         if not left or not has_excess_output(state):
             return
-
-
-def _without_output(attempt: Attempt, had_result: bool) -> Attempt:
-    gave_result = had_result and attempt.outcome is AttemptOutcome.SUCCEEDED
-    if gave_result or attempt.error_message or attempt.details:
-        return replace(attempt, error_message="", details=b"", output_dropped=True)
-    return attempt
 
 
 def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> Iterator[str]:
     """Yields runs in eviction order. The caller evicts each before it asks for the next."""
     spares_left = SPARED_MAX + 3 * len(state.changed_runs)
     shelved_left = SHELVED_MAX + 8 * len(state.changed_runs)
-    is_all_shelved = False
+    is_all_shelved, undone = False, state.extras.counts
     state.usage.rank()
     while spares_left:
         shelf = shelves.largest()
+        # Undone runs go first while they are over half of a namespace's. Otherwise they would leave
+        # no room for history, and a run would be evicted before its caller could read its result.
+        if (
+            undone.total
+            and shelves is state.usage.finished
+            and 2 * undone.held_by(shelf.name) > shelf.held
+        ):
+            yield next(iter(state.extras.undone[undone.largest_job(shelf.name)]))
+            continue
         name = shelf.oldest()
         if name is None:
             if is_all_shelved:

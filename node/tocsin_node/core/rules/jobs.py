@@ -32,6 +32,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Origin,
+    Run,
     WideKind,
     first_stage,
     new_run,
@@ -54,7 +55,7 @@ from tocsin_node.core.rules import (
 )
 from tocsin_node.core.store.history import begin_ledger, end_version
 from tocsin_node.core.store.jobs import put_job
-from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.runs import put_run, retire_run
 from tocsin_node.core.store.state import State
 
 CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what an `ApplyJobs` batch did with a job
@@ -376,9 +377,12 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         return refused
     job = state.jobs[command.name]
     name = f"{job.name}/manual-{command.request.id}"
-    if name in state.runs:
-        # The record of this request id has been evicted, but its run exists, so this is a repeat.
+    if _holds_id(state, name):
+        # The request id is forgotten, but its run exists. The service rejects the request if it is
+        # not a repeat; see `created_by`.
         return Applied(state.runs[name], repeated=True)
+    if name in state.runs:
+        retire_run(state, name, is_replaced=created_by(state.runs[name], command))
     begins = state.beginnings.get(command.payload)
     if begins is None:
         origin = Origin(
@@ -401,6 +405,9 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:
         origin = replace(begins[0], due_time_ms=due_ms)
         begins = origin, first_stage(origin)
+    is_derived = command.version or command.default_args or command.delay_ms or command.at_time_ms
+    if is_derived and state.schema >= schemas.TRIGGER_DIGESTS:
+        begins = replace(begins[0], digest=command.request.digest), begins[1]
     run = new_run(job, name, *begins)
     put_run(state, run)
     if job.template.finish_within_ms:
@@ -409,12 +416,27 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     return Applied(run)
 
 
+def _holds_id(state: State, name: str) -> bool:
+    """Whether a run keeps its request id from creating another. An extra run gives way instead."""
+    run = state.runs.get(name)
+    return run is not None and (not run.stage.extra or name in state.families.children)
+
+
+def created_by(run: Run, command: TriggerJob) -> bool:
+    """Whether a trigger is the same request as the one that created the run of its request id."""
+    origin = run.origin
+    if origin.digest:
+        return origin.digest == command.request.digest
+    due_ms = max(origin.create_time_ms + command.delay_ms, command.at_time_ms)
+    asked = command.payload, command.params, command.only, due_ms
+    return asked == (origin.payload, origin.params, origin.only, origin.due_time_ms)
+
+
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
-    if (
-        state.schema >= schemas.FREE_REPEATED_TRIGGERS
-        and f"{command.name}/manual-{command.request.id}" in state.runs
+    if state.schema >= schemas.FREE_REPEATED_TRIGGERS and _holds_id(
+        state, f"{command.name}/manual-{command.request.id}"
     ):
         return None  # a repeated trigger creates no run, so no limit applies
     job = state.jobs[command.name]

@@ -33,6 +33,7 @@ from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
+    Extra,
     Family,
     Lease,
     Origin,
@@ -520,6 +521,8 @@ def cannot_retry(
         return Reason.RUN_NOT_FOUND
     if run.origin.child is not None:
         return Reason.RUN_IS_CHILD
+    if run.stage.extra is Extra.AGED_INPUT and run.state is not RunState.SUCCEEDED:
+        return Reason.RUN_ERASED
     if current_definition and (refused := cannot_change_definition(state, run)):
         return refused
     if not checks.ended(run):
@@ -625,6 +628,7 @@ def anew(state: State, run: Run) -> Run:
         reason="",
         end_time_ms=None,
         end_index=0,
+        extra=Extra.NO,
         hand_retry_count=run.hand_retry_count + 1,
         family=children.for_retry(run.stage.family),
         revision=state.index,
@@ -695,7 +699,9 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
             alerts.set_back(state, run)
         overdue.run_ended(state, run)
         auto_pause.run_ended(state, run, streak)
-    if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):
+    keep_runs, extras = run.template.keep_runs, state.extras
+    is_over = len(own.done) + len(own.failed) > (keep_runs or state.limits.runs_per_job)
+    if is_over or run.job in (extras.undone if keep_runs else extras.aged):
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:
         drop_if_gone(state, run.job)

@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
     FinishDeadline,
     Host,
     Job,
+    LastRun,
     Pause,
     ScopeLimits,
     namespace_of,
@@ -35,6 +36,7 @@ from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.jobs import put_copy
+from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.runs import ENTER, shelve_runs
 from tocsin_node.core.store.shelves import runs_in
@@ -353,5 +355,23 @@ TABLES = (
         tuple[str, tuple[Withheld, ...]],
         lambda state: state.withheld.items(),
         lambda state, row: state.withheld.update([row]),
+    ),
+    Table(
+        "last_runs",
+        tuple[str, tuple[LastRun, ...]],
+        lambda state: state.last_runs.items(),
+        put_last_runs,
+    ),
+    Table(
+        "dropped_runs",
+        Dropped,
+        lambda state: state.dropped_runs.values(),
+        lambda state, dropped: state.dropped_runs.update({dropped.job: dropped}),
+    ),
+    Table(
+        "dismissed",
+        tuple[str, tuple[int, ...]],
+        lambda state: state.dismissed.items(),
+        lambda state, row: state.dismissed.update([row]),
     ),
 )

@@ -17,7 +17,7 @@ class Buckets(dict[int, dict[str, _V]]):
     """A dict of buckets by integer key, which also keeps its keys sorted.
 
     Add and remove keys only with `open` and `close`. Plain iteration is not sorted, so use `first`
-    and `in_order`.
+    and `sorted_keys`.
     """
 
     __slots__ = ("_keys",)
@@ -47,5 +47,5 @@ class Buckets(dict[int, dict[str, _V]]):
         """The lowest stored key that is at least `key`; None if there is none."""
         return self._keys.first_from(key)
 
-    def in_order(self) -> Iterator[dict[str, _V]]:
-        return map(self.__getitem__, self._keys)
+    def sorted_keys(self) -> Iterator[int]:
+        return iter(self._keys)

@@ -43,6 +43,7 @@ def put_job(state: State, job: Job) -> None:
         if before.version != job.version:
             use_calendars(state, job.template, +1)
             keep_version(state, before)
+            state.extras.version_ended(before)
         state.jobs[job.name] = job
         if (own := state.run_indexes.get(job.name)) is not None:
             own.max_held, own.watched = job.template.max_concurrent_runs, job.is_watched
@@ -107,6 +108,10 @@ def drop_job(state: State, name: str) -> None:
     state.withheld.pop(name, None)
     state.retention.results.pop(name, None)
     state.dropped_events.pop(name, None)
+    state.dropped_runs.pop(name, None)
+    state.last_runs.pop(name, None)
+    state.dismissed.pop(name, None)
+    state.failed.pop(name, None)
     state.changed_jobs[name], state.has_edits = None, True
 
 

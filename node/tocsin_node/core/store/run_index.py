@@ -7,7 +7,8 @@ ordered sets, because a set's order differs between processes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from heapq import merge
+from itertools import groupby, islice
 from typing import ClassVar
 
 import msgspec
@@ -49,7 +50,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     shuffled: bool = False  # True if `scheduled` may be out of creation order
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
-    failed: Names = ()
+    failed: Names = ()  # in order of their end, without the undone runs of extras.py
     outdated: int = 0  # how many runs and children execute a past version of the job
     held: int = 0
     granted_index: int = 0
@@ -84,15 +85,20 @@ def without(names: Names, name: str) -> Names:
 
 
 class Finished:
-    """The finished runs, in order of the log index that ended them."""
+    """The finished runs, in order of the log index that ended them.
 
-    __slots__ = ("_buckets", "_count", "_newest", "_newest_index")
+    Runs that have outlived the age limit have buckets of their own, so that `oldest` need not pass
+    them. A bucket maps names to end indexes.
+    """
+
+    __slots__ = ("_aged", "_buckets", "_count", "_newest", "_newest_index")
 
     def __init__(self) -> None:
-        self._buckets: Buckets[None] = Buckets()
+        self._buckets: Buckets[int] = Buckets()
+        self._aged: Buckets[int] = Buckets()
         self._count = 0
         # Caches the bucket for `_newest_index`. If it is empty, `add` looks the bucket up again.
-        self._newest: OrderedSet = {}
+        self._newest: dict[str, int] = {}
         self._newest_index = 0
 
     def __len__(self) -> int:
@@ -102,28 +108,35 @@ class Finished:
         if end_index != self._newest_index or not self._newest:
             self._newest = self._buckets.open(end_index >> FINISHED_SHIFT)
             self._newest_index = end_index
-        self._newest[name] = None
+        self._newest[name] = end_index
         self._count += 1
 
     def drop(self, name: str, end_index: int) -> None:
         """Removes a run. Raises KeyError if it is unknown."""
         key = end_index >> FINISHED_SHIFT
-        bucket = self._buckets[key]
+        buckets = self._aged if self._aged and name in self._aged.get(key, ()) else self._buckets
+        bucket = buckets[key]
         del bucket[name]
         if not bucket:
-            self._buckets.close(key)
+            buckets.close(key)
         self._count -= 1
+
+    def age(self, name: str, end_index: int) -> None:
+        """Hides a run from `oldest`."""
+        self.drop(name, end_index)
+        self._aged.open(end_index >> FINISHED_SHIFT)[name] = end_index
+        self._count += 1
 
     def sort(self, names: Iterable[str], end_index: Callable[[str], int]) -> None:
         """Restores the order by end index, after a move has added runs from another shard."""
         for key in dict.fromkeys(end_index(name) >> FINISHED_SHIFT for name in names):
-            bucket = self._buckets[key]
+            bucket = self._buckets.get(key, {})
             in_order = dict.fromkeys(sorted(bucket, key=end_index))
             bucket.clear()
             bucket.update(in_order)
 
     def oldest(self, most: int) -> list[str]:
-        """Up to `most` of the oldest runs, in order. Empty only if there are no runs."""
+        """Up to `most` of the oldest runs that are not aged. Empty only if there are none."""
         buckets = self._buckets
         return list(islice(buckets[buckets.first()], most)) if buckets else []
 
@@ -133,10 +146,19 @@ class Finished:
         The result is the runs' names, and the end index at which the following group starts. A
         group spans several log indexes, so it may include runs that ended just before `end_index`.
         """
-        key = self._buckets.first_from(end_index >> FINISHED_SHIFT)
-        return None if key is None else (list(self._buckets[key]), (key + 1) << FINISHED_SHIFT)
+        keys = [
+            each.first_from(end_index >> FINISHED_SHIFT) for each in (self._aged, self._buckets)
+        ]
+        key = min((each for each in keys if each is not None), default=None)
+        return None if key is None else (self._names(key), (key + 1) << FINISHED_SHIFT)
 
     def pieces(self) -> Iterator[list[str]]:
         """Yields all runs in order, one bucket at a time."""
-        for bucket in self._buckets.in_order():
-            yield list(bucket)
+        for key, _ in groupby(merge(self._aged.sorted_keys(), self._buckets.sorted_keys())):
+            yield self._names(key)
+
+    def _names(self, key: int) -> list[str]:
+        if key not in self._aged:
+            return list(self._buckets[key])
+        both = self._aged[key] | self._buckets.get(key, {})
+        return sorted(both, key=both.__getitem__)

@@ -6,19 +6,26 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import chain
 
+from msgspec.structs import replace
+
 from tocsin_node.core import schemas
 from tocsin_node.core.model import (
     Cause,
+    Dropped,
+    Extra,
     Run,
     RunState,
 )
 from tocsin_node.core.store.counters import key_name
+from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
+from tocsin_node.core.store.last_runs import index_failed, last_stored, note_eviction
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.sorted_ints import SortedInts
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.usage import without_output
 
 _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
 _SUCCEEDED = RunState.SUCCEEDED
@@ -67,13 +74,86 @@ def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
     return sorted(names, key=place)
 
 
-def retire_run(state: State, name: str) -> None:
+def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     """Evicts a finished run, and counts it against this log entry's limit on evictions.
 
-    Every eviction must go through this function.
+    Every eviction must go through this function. `is_replaced` means that a new run does its work.
     """
     state.run_drops_left -= 1
+    run = state.runs[name]
     drop_run(state, name)
+    if state.schema < schemas.LAST_RESULTS:
+        return
+    job, is_success = run.job, run.stage.state is _SUCCEEDED
+    # Most evictions are of a success that has a later one, and leave nothing to record.
+    own = state.run_indexes[job]
+    if not (is_success and own.done) or own.children is not None or job in state.last_runs:
+        note_eviction(state, run)
+        if not (is_success or is_replaced) and is_undone(run):
+            count_dropped(state, job)
+
+
+def count_dropped(state: State, job: str) -> None:
+    before = state.dropped_runs.get(job)
+    count = before.count + 1 if before else 1
+    state.dropped_runs[job] = Dropped(job, count, state.time_ms, state.index)
+
+
+def leave_history(state: State, name: str) -> None:
+    """Evicts a run for which history has no room, or keeps it as an extra run if it is undone."""
+    run = state.runs[name]
+    if (
+        run.stage.state is _SUCCEEDED
+        or state.schema < schemas.EXTRA_RUNS
+        or run.stage.extra
+        or not is_undone(run)
+        or state.jobs[run.job].template.keep_runs
+    ):
+        retire_run(state, name)
+        return
+    own = state.run_indexes[run.job]
+    own.failed = without(own.failed, name)
+    if run.stage.end_index < state.usage.finished.next_index:
+        state.usage.finished[own.namespace.scope[1]].remove(name)
+    # Without a limit on outputs, nothing else would bound the memory that these errors take.
+    stage = run.stage if state.byte_limits.outputs else without_output(run.stage, False)
+    put_extra(state, replace(run, stage=replace(stage, extra=Extra.UNDONE)))
+    index_failed(state, run.job)
+
+
+def put_extra(state: State, run: Run) -> None:
+    """Stores a run that becomes an extra run. That counts toward the entry's limit on evictions."""
+    state.run_drops_left -= 1
+    put_quietly(state, run)
+    _enter_extra(state, run)
+
+
+def put_quietly(state: State, run: Run) -> None:
+    """Stores a run that keeps its state and revision, so that watches do not report it."""
+    state.usage.change_run(state.run_indexes[run.job].namespace, state.runs[run.name], run)
+    state.runs[run.name] = run
+    if run.name in state.changed_runs:
+        state.changed_runs[run.name] = run
+
+
+def _enter_extra(state: State, run: Run) -> None:
+    state.extras.add(run)
+    if run.stage.extra is not Extra.UNDONE:
+        state.finished.age(run.name, run.stage.end_index)
+    if run.name in state.families.children:
+        state.families.orphans[run.name] = None  # A retry needs only the parent.
+
+
+def _leave_extra(state: State, run: Run) -> None:
+    state.extras.remove(run)
+    if run.name in state.runs:
+        state.families.orphans.pop(run.name, None)
+
+
+def oldest_aged(state: State, own: RunIndex) -> str | None:
+    firsts = [state.runs[next(iter(names))] for names in (own.done, own.failed) if names]
+    aged = [run for run in firsts if run.stage.extra]
+    return min(aged, key=lambda run: run.end_index).name if aged else None
 
 
 def retain(state: State, own: RunIndex) -> None:
@@ -84,13 +164,22 @@ def retain(state: State, own: RunIndex) -> None:
     """
     spec = state.jobs[own.name].template
     most = spec.keep_runs or state.limits.runs_per_job
+    if spec.keep_runs:
+        while (undone := state.extras.undone.get(own.name)) and state.run_drops_left > 0:
+            if len(undone) + len(own.failed) + bool(own.done) <= most:
+                most -= len(undone)
+                break
+            retire_run(state, next(iter(undone)))
+    elif own.name in state.extras.aged:
+        while (aged := oldest_aged(state, own)) and state.run_drops_left > 0:
+            retire_run(state, aged)
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:
         if (
             spec.fan_out is not None
             and own.done
             and state.runs[next(reversed(own.done))].origin.only
         ):
-            retire_run(state, _oldest_after_partial(state, own))
+            leave_history(state, _oldest_after_partial(state, own))
             continue
         names = own.done or own.failed
         if len(own.done) == 1 and own.failed and state.schema >= schemas.KEEPS_NEWEST_RUN:
@@ -98,7 +187,7 @@ def retain(state: State, own: RunIndex) -> None:
             done, failed = (state.runs[next(reversed(each))] for each in (own.done, own.failed))
             if done.end_index > failed.end_index:
                 names = own.failed
-        retire_run(state, next(iter(names)))
+        leave_history(state, next(iter(names)))
 
 
 def _oldest_after_partial(state: State, own: RunIndex) -> str:
@@ -106,9 +195,9 @@ def _oldest_after_partial(state: State, own: RunIndex) -> str:
 
     A partial run covers only some parts or hosts, so its success does not replace the job's last
     result. This returns the first run that is neither that partial run nor the one that
-    `last_finished` reports. If there is no such run, it returns the partial run.
+    `last_stored` reports. If there is no such run, it returns the partial run.
     """
-    newest, last = next(reversed(own.done)), last_finished(state, own.name)
+    newest, last = next(reversed(own.done)), last_stored(state, own.name)
     kept = newest, last and last.name
     return next((name for name in chain(own.done, own.failed) if name not in kept), newest)
 
@@ -269,6 +358,8 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     if counter.has_spared and own.done:
         _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
+    if run.stage.extra:
+        _enter_extra(state, run)
 
 
 def _leave_done(state: State, own: RunIndex, run: Run) -> None:
@@ -277,6 +368,8 @@ def _leave_done(state: State, own: RunIndex, run: Run) -> None:
     if run.stage.end_index < state.usage.finished.next_index:
         state.usage.finished[own.namespace.scope[1]].remove(run.name)
     own.done = without(own.done, run.name)
+    if run.stage.extra:
+        _leave_extra(state, run)
 
 
 def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
@@ -286,7 +379,10 @@ def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
     counter.finished_count += 1
     if counter.is_ranked:
         state.usage.grew(counter)
-    own.failed = added(own.failed, run.name)
+    if run.stage.extra is not Extra.UNDONE:
+        own.failed = added(own.failed, run.name)
+    if run.stage.extra:
+        _enter_extra(state, run)
     if run.origin.child is None:  # a failed child does not count as a dead letter
         state.failed[run.job] = own.failed
         state.failed_count += 1
@@ -296,15 +392,17 @@ def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
 def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
     state.finished.drop(run.name, run.stage.end_index)
     own.namespace.finished_count -= 1
-    if run.stage.end_index < state.usage.finished.next_index:
+    if run.stage.end_index < state.usage.finished.next_index and run.name in own.failed:
         state.usage.finished[own.namespace.scope[1]].remove(run.name)
     own.failed = without(own.failed, run.name)
+    if run.stage.extra:
+        _leave_extra(state, run)
     if run.origin.child is not None:
         return
     state.failed_count -= 1
     own.namespace.failed -= 1
     if not own.failed:
-        del state.failed[run.job]
+        index_failed(state, run.job)
 
 
 def shelve_runs(state: State, before_index: int) -> int:
@@ -326,7 +424,10 @@ def shelve_runs(state: State, before_index: int) -> int:
             if index >= before_index:
                 break
             names = names[at : bisect_right(names, index, key=end_index)]
-            shelves.shelve(names, index)
+            shelved = names
+            if state.extras.undone:
+                shelved = [n for n in names if state.runs[n].stage.extra is not Extra.UNDONE]
+            shelves.shelve(shelved, index)
             return len(names)
         start_index = following_index
     return 0
@@ -357,21 +458,3 @@ LEAVE = {
     RunState.CANCELLED: _leave_done,
     RunState.FAILED: _leave_failed,
 }
-
-
-def last_finished(state: State, name: str, *, full_only: bool = False) -> Run | None:
-    """Returns the job's stored run that ended last, or None.
-
-    A partial run, which covers only some parts or hosts, is considered only if it failed. With
-    `full_only`, partial runs are never considered.
-    """
-    own = state.run_indexes.get(name)
-    if own is None:
-        return None
-    newest = []
-    for names, is_any in ((own.failed, not full_only), (own.done, False)):
-        for run in map(state.runs.__getitem__, reversed(names)):
-            if is_any or not run.origin.only:
-                newest.append(run)
-                break
-    return max(newest, key=lambda run: run.end_index, default=None)

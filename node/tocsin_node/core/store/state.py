@@ -9,7 +9,8 @@ Dicts that stand for ordered sets map to None, since a set's order differs from 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain
 from operator import attrgetter
 from typing import TypeVar
 
@@ -23,10 +24,12 @@ from tocsin_node.core.model import (
     Calendar,
     CalendarSpec,
     Dropped,
+    Extra,
     Fence,
     FinishDeadline,
     Job,
     JobSpec,
+    LastRun,
     Limits,
     Origin,
     Pause,
@@ -45,6 +48,7 @@ from tocsin_node.core.store.alerts import Alerts
 from tocsin_node.core.store.children import Families, Roster
 from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.due import Due
+from tocsin_node.core.store.extras import Extras
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
 from tocsin_node.core.store.interning import Interner
@@ -132,9 +136,12 @@ class State:
         "counters",
         "deadlines",
         "dependants",
+        "dismissed",
         "dropped_events",
+        "dropped_runs",
         "due",
         "entry_events",
+        "extras",
         "failed",
         "failed_count",
         "failing",
@@ -152,6 +159,7 @@ class State:
         "jobs_by_namespace",
         "key_leases",
         "key_limits",
+        "last_runs",
         "leases",
         "ledger",
         "limits",
@@ -249,6 +257,10 @@ class State:
         self.alarms: dict[str, Alarm] = {}
         self.incidents = OpenIncidents()
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
+        self.dropped_runs: dict[str, Dropped] = {}  # by job, the failed triggered runs that it lost
+        self.last_runs: dict[str, tuple[LastRun, ...]] = keep_hashes({})  # see last_runs.py
+        # By job, the failed nominal times that an operator chose not to repair.
+        self.dismissed: dict[str, tuple[int, ...]] = {}
         # A cache that lets similar runs of the current log entry share one `Origin` and one initial
         # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a
         # triggered one.
@@ -282,7 +294,8 @@ class State:
         # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}
-        self.failed: dict[str, Names] = {}  # failed runs by job; a job with none is not listed
+        # `RunIndex.failed` of each job that has a failed run: there, in `extras` or in `last_runs`.
+        self.failed: dict[str, Names] = {}
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
         self.timers = Timers(self.pauses, self.deadlines, self.gates)
@@ -301,6 +314,7 @@ class State:
         # The number of references to each calendar version, by calendar name and version.
         self.calendar_uses: Counter[tuple[str, int]] = Counter()
         self.usage = Usage()
+        self.extras = Extras(self.usage, self.versions)
         kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
@@ -354,6 +368,8 @@ class State:
         """The payload for a run's handler: its own, or that of its version of the job."""
         if run.origin.payload is not None:
             return run.origin.payload
+        if run.stage.extra:
+            return self.spec_of(run).payload if run.stage.extra is Extra.UNDONE else b""
         if (child := run.origin.child) is not None:
             parent = self.runs.get(child.parent)
             if parent is not None and parent.origin.payload is not None:
@@ -390,6 +406,14 @@ class State:
     def unfinished(self) -> list[str]:
         """Names of all waiting or leased runs. For started parents, see `families.started`."""
         return [*self.waiting, *self.leases]
+
+    def ordinary_runs(self, job: str) -> Iterator[Run]:
+        """A job's runs in no defined order, without the undone extra ones, which can be many."""
+        names: Iterable[str] = self.runs_by_job.get(job, ())
+        if job in self.extras.undone:
+            own = self.run_indexes[job]
+            names = chain(own.failed, own.done, own.active, own.pending)
+        return map(self.runs.__getitem__, names)
 
     def used_queues(self) -> Iterator[str]:
         """Yields the queue of each job and of each unfinished run.

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from operator import attrgetter
 
-from tocsin_node.core.model import Run, Scope, ScopeKind
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Attempt, AttemptOutcome, Run, RunProgress, Scope, ScopeKind
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
@@ -169,3 +171,15 @@ def output_size(run: Run) -> int:
         if attempt.error_message or attempt.details:
             size += len(attempt.error_message.encode()) + len(attempt.details)
     return size
+
+
+def without_output(stage: RunProgress, had_result: bool) -> RunProgress:
+    """A run's stage without the error messages and details of its attempts."""
+
+    def bare(attempt: Attempt) -> Attempt:
+        gave_result = had_result and attempt.outcome is AttemptOutcome.SUCCEEDED
+        if gave_result or attempt.error_message or attempt.details:
+            return replace(attempt, error_message="", details=b"", output_dropped=True)
+        return attempt
+
+    return replace(stage, attempts=tuple(map(bare, stage.attempts)))

@@ -25,6 +25,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.model import (
     FINAL_STATES,
     BulkOperation,
+    Extra,
     Job,
     JobSpec,
     Request,
@@ -66,6 +67,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "calendar_versions": lambda row: 30 * len(row[2].dates),
     "versions": lambda row: len(row[2].payload),
     "jobs": lambda job: len(job.payload),
+    "dismissed": lambda row: 9 * len(row[1]),
     "ledger": lambda row: 100 * len(row[2]),
     "results": lambda results: results.size,
     "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
@@ -84,6 +86,9 @@ _OF_JOBS = (
     "runs",
     "streaks",
     "dropped_events",
+    "dropped_runs",
+    "last_runs",
+    "dismissed",
 )
 # These sections are installed after all jobs. The state keeps them only while it has a
 # subscription, and that subscription may be one of the moved jobs.
@@ -137,7 +142,7 @@ class _Reader:
         self._queues: dict[str, None] = {}
         self._zones: dict[str, None] = {}
         self._calendar_versions: dict[tuple[str, int], None] = {}
-        self._finished: dict[int, list[str]] = defaultdict(list)  # by end index
+        self._finished: dict[int, list[str]] = defaultdict(list)  # see `_note_end`
         self._outputs: dict[int, list[str]] = defaultdict(list)
 
     def units(self) -> Iterator[bytes]:
@@ -221,7 +226,8 @@ class _Reader:
             self._queues[run.template.queue] = None
 
     def _note_end(self, run: Run) -> None:
-        self._finished[run.end_index].append(run.name)
+        """Orders a run by its end index. Among equals, aged runs come first, as in `Finished`."""
+        self._finished[2 * run.end_index + (run.stage.extra < Extra.AGED)].append(run.name)
 
     def _read_job(self, job: Job, rows: dict[str, list[Any]]) -> None:
         """Adds a job and all its records to `rows`. It never pauses, so they are consistent."""
@@ -232,6 +238,7 @@ class _Reader:
             if (ledger := own.ledger) is not None:
                 rows["ledger"].append((name, ledger.floor_ms, ledger.ranges, ledger.spans))
                 versions.update(dict.fromkeys(ledger.versions()))
+            rows["finished"] += map(state.runs.__getitem__, state.extras.undone_of(name))
             for index in filter(None, (own, own.children)):
                 runs = list(map(state.runs.__getitem__, index.runs))
                 rows["runs"] += runs
@@ -250,10 +257,11 @@ class _Reader:
             ("pauses", state.pauses.get(name)),
             ("pause_times", state.pause_times.get(name)),
             ("dropped_events", state.dropped_events.get(name)),
+            ("dropped_runs", state.dropped_runs.get(name)),
         ):
             if record is not None:
                 rows[section].append(record)
-        for section in "failing", "streaks", "reported", "withheld":
+        for section in "failing", "streaks", "reported", "withheld", "last_runs", "dismissed":
             if (value := getattr(state, section).get(name)) is not None:
                 rows[section].append((name, value))
 

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas, snapshot
-from tocsin_node.core.model import Host, ScopeLimits, namespace_of, release_order
+from tocsin_node.core.model import Extra, Host, ScopeLimits, namespace_of, release_order
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
@@ -145,7 +145,7 @@ def _finished(state: State, transfer: Transfer, name: str, rows: list[str]) -> N
     state.usage.rank()
     shelves = state.usage.finished
     for run in map(state.runs.__getitem__, rows):
-        if run.end_index < shelves.next_index:
+        if run.end_index < shelves.next_index and run.stage.extra is not Extra.UNDONE:
             shelves[namespace_of(run.name)].append(run.name, run.end_index)
 
 
@@ -239,6 +239,7 @@ INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
     **dict.fromkeys(("gates", "halts", "incidents"), _plain),
     **dict.fromkeys(("pause_times", "withheld"), _plain),
+    **dict.fromkeys(("last_runs", "dropped_runs", "dismissed"), _plain),
     "evicted": _evicted,
     "failing": _while_subscribed,
     "reported": _while_subscribed,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.model import SECOND_MS, Cause, Run, RunState
-from tocsin_node.core.store.runs import last_finished
+from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
 
@@ -31,7 +31,7 @@ def is_late(run: Run, late_ms: int) -> bool:
     return run.cause is Cause.MISFIRE or late_ms > max(SECOND_MS, run.template.misfire_grace_ms)
 
 
-def last_failure(state: State, job: str) -> Run | None:
+def last_failure(state: State, job: str) -> Run | EvictedRun | None:
     """The job's last finished run, if it failed."""
     run = last_finished(state, job) if job in state.failed else None
     return run if run is not None and run.state is RunState.FAILED else None

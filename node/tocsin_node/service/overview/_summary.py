@@ -13,6 +13,7 @@ from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
 from tocsin_node.core.rules import children
+from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller, Role
@@ -106,14 +107,20 @@ class Summary:
         if (run := _runs.last_failure(self._state, job.name)) is not None:
             self._add_failure(run)
 
-    def _add_failure(self, run: Run) -> None:
-        self._response.failing_count += 1
+    def _error(self, run: Run | EvictedRun) -> tuple[str, str]:
+        if isinstance(run, EvictedRun):
+            return "unknown", "the run is no longer kept"
         kind, message = children.error_of(run)[0], ""
         failure = children.first_failure(self._state, run)
         if attempt := failure[1] if failure else next(reversed(run.attempts), None):
             kind = kind or attempt.error_kind or attempt.outcome.lower()
             if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
                 message = last_line(attempt.error_message, MESSAGE_CHARS)
+        return kind, message
+
+    def _add_failure(self, run: Run | EvictedRun) -> None:
+        self._response.failing_count += 1
+        kind, message = self._error(run)
         key = failure_key(kind, message)
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
             self._groups[key] = self._response.FailureGroup(error_kind=kind, error_message=message)

@@ -1,0 +1,149 @@
+"""Indexes the "extra" runs: finished runs that are stored beyond the limits on history.
+
+An undone run is a failed triggered run for which its job's history has no room. It is in
+`RunIndex.runs`, but not in `RunIndex.failed` or on a shelf. An aged run has outlived
+`run_retention`, and stays in all those indexes.
+
+Extra runs must not cause a write to be refused. Their inputs, checkpoints and past job versions
+are therefore taken out of `Usage`, and counted here against a limit of their own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Collection
+
+from tocsin_node.core.model import Cause, Extra, Job, Run, RunState, namespace_of
+from tocsin_node.core.store.ranking import Holder, Ranking
+from tocsin_node.core.store.usage import Usage
+from tocsin_node.core.store.versions import PastVersions
+
+
+def is_undone(run: Run) -> bool:
+    """Whether a run is the only record of failed work that can be retried."""
+    return (
+        run.stage.state is RunState.FAILED
+        and run.origin.cause is Cause.TRIGGER
+        and run.stage.extra is not Extra.AGED_INPUT
+    )
+
+
+class _Amount(Holder):
+    __slots__ = ("amount",)
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.amount = 0
+
+    @property
+    def held(self) -> int:
+        return self.amount
+
+
+def _add(ranking: Ranking[_Amount], name: str, amount: int) -> None:
+    own = ranking.get(name) or ranking.setdefault(name, _Amount(name))
+    own.amount += amount
+    if not own.amount:
+        ranking.remove(name)
+    elif own.amount > own.rank:
+        ranking.grew(own)
+
+
+class Tally:
+    """An amount by job, which finds the largest job of a namespace without a scan."""
+
+    __slots__ = ("_jobs", "_namespaces", "total")
+
+    def __init__(self) -> None:
+        self.total = 0
+        self._namespaces: Ranking[_Amount] = Ranking()
+        self._jobs: dict[str, Ranking[_Amount]] = {}
+
+    def add(self, job: str, amount: int) -> None:
+        if not amount:
+            return
+        namespace = namespace_of(job)
+        self.total += amount
+        _add(self._namespaces, namespace, amount)
+        jobs = self._jobs.get(namespace) or self._jobs.setdefault(namespace, Ranking())
+        _add(jobs, job, amount)
+        if not jobs:
+            del self._jobs[namespace]
+
+    def held_by(self, namespace: str) -> int:
+        own = self._namespaces.get(namespace)
+        return 0 if own is None else own.amount
+
+    def largest_job(self, namespace: str = "") -> str:
+        """The largest job of a namespace, by default of the largest namespace."""
+        return self._jobs[namespace or self._namespaces.largest().name].largest().name
+
+
+class Extras:
+    """The extra runs. It is derived from the runs.
+
+    Attributes:
+        aged: by job, how many aged runs it has. They are the first of its finished runs.
+        undone: by job, its undone runs in order of their end.
+        counts: the number of undone runs.
+        bytes: the size of what extra runs keep in memory, without their outputs.
+    """
+
+    __slots__ = ("_past", "_usage", "_uses", "_versions", "aged", "bytes", "counts", "undone")
+
+    def __init__(self, usage: Usage, versions: PastVersions) -> None:
+        self.aged = Counter[str]()
+        self.undone: dict[str, OrderedDict[str, None]] = {}
+        self.counts, self.bytes = Tally(), Tally()
+        self._usage, self._versions = usage, versions
+        self._uses = Counter[tuple[str, int]]()  # extra runs by job and version
+        self._past: dict[tuple[str, int], int] = {}  # the payload sizes of their past versions
+
+    def undone_of(self, job: str) -> Collection[str]:
+        return self.undone.get(job, ())
+
+    def add(self, run: Run) -> None:
+        if run.stage.extra is Extra.UNDONE:
+            self.undone.setdefault(run.job, OrderedDict())[run.name] = None
+            self.counts.add(run.job, 1)
+        else:
+            self.aged[run.job] += 1
+        self._take(run.job, run.origin.input_bytes, len(run.checkpoint))
+        key = run.job, run.version
+        self._uses[key] += 1
+        if (past := self._versions.get(key)) is not None:
+            self._take_version(key, len(past.spec.payload))
+
+    def remove(self, run: Run) -> None:
+        if run.stage.extra is Extra.UNDONE:
+            del self.undone[run.job][run.name]
+            if not self.undone[run.job]:
+                del self.undone[run.job]
+            self.counts.add(run.job, -1)
+        else:
+            self.aged[run.job] -= 1
+            if not self.aged[run.job]:
+                del self.aged[run.job]
+        self._take(run.job, -run.origin.input_bytes, -len(run.checkpoint))
+        key = run.job, run.version
+        self._uses[key] -= 1
+        if not self._uses[key]:
+            del self._uses[key]
+            self._take(run.job, -self._past.pop(key, 0))
+
+    def version_ended(self, job: Job) -> None:
+        """Accounts for the definition that an edit has replaced."""
+        if (key := (job.name, job.version)) in self._uses:
+            self._take_version(key, len(job.payload))
+
+    def _take_version(self, key: tuple[str, int], size: int) -> None:
+        if size and key not in self._past:
+            self._past[key] = size
+            self._take(key[0], size)
+
+    def _take(self, job: str, payload_bytes: int, checkpoint_bytes: int = 0) -> None:
+        """Moves bytes from `Usage` to this index, or back if they are negative."""
+        if payload_bytes or checkpoint_bytes:
+            self._usage.payloads.add(namespace_of(job), -payload_bytes)
+            self._usage.checkpoints.add(namespace_of(job), -checkpoint_bytes)
+            self.bytes.add(job, payload_bytes + checkpoint_bytes)
