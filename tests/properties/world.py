@@ -828,7 +828,10 @@ class World:
         assert len(self.state.finished) <= limits.finished_runs
         assert len(self.state.requests) <= limits.request_ids
         assert len(self.state.fences) <= limits.fences
-        ended = Counter(run.job for run in self.state.runs.values() if run.state in FINAL_STATES)
+        finished = [run for run in self.state.runs.values() if run.state in FINAL_STATES]
+        extra = {(run.state, run.cause) for run in finished if run.stage.extra}
+        assert extra <= {("FAILED", "TRIGGER")}
+        ended = Counter(run.job for run in finished if not run.stage.extra)
         assert max(ended.values(), default=0) <= limits.runs_per_job
 
     def check_ledger(self) -> None:

@@ -62,6 +62,8 @@ def from_run(message: run_pb2.Run) -> Run:
         awaits_needs=message.awaits_needs,
         blocked_by=message.blocked_by,
         outdated=message.outdated,
+        erased=message.erased,
+        repeated=message.repeated,
         uncounted_drains_left=message.uncounted_drains_left,
         start_deadline_time=optional_time(message, "start_deadline_time"),
         parent=message.parent,

@@ -81,6 +81,7 @@ class Backfill:
         left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
         failed_count: Its failed or cancelled runs. Without downstream jobs, only stored ones count.
         notes: Why part of the requested range is left out. Only `backfill` sets it.
+        repeated: `backfill` found that its `request_id` had already begun this backfill.
     """
 
     id: int
@@ -99,6 +100,7 @@ class Backfill:
     left_out: Sequence[str] = ()
     failed_count: int = 0
     notes: Sequence[str] = ()
+    repeated: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,8 +112,11 @@ class WideChange:
         changed_count: How many of those were changed. 0 with `validate_only`.
         matched_jobs: With `validate_only`, the count for each of the 100 jobs with the most
             matches, most first.
+        dropped_count: For a retry, the failed triggered runs that are no longer kept, over the jobs
+            that the filter can match. See `Job.dropped_run_count`.
     """
 
     matched_count: int
     changed_count: int
     matched_jobs: Mapping[str, int] = field(default_factory=dict)
+    dropped_count: int = 0

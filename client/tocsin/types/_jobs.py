@@ -236,6 +236,13 @@ class Job:
             unfinished runs.
         last_dropped_event_time: Output only. When an event was last dropped.
         dead_letter_count: Output only. The number of retained runs that ended as FAILED.
+        dropped_run_count: Output only. Failed triggered runs that are no longer kept, and so cannot
+            be retried. `dismiss_failures` resets it.
+        last_dropped_run_time: Output only. When such a run was last dropped.
+        unrepaired_count: Output only. For a job in a pipeline, the scheduled times that failed, and
+            were neither repaired nor dismissed.
+        first_unrepaired_time: Output only. The earliest of those times.
+        last_unrepaired_time: Output only. The latest of those times.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
         stalls: Output only. What keeps the job from running until someone acts.
         warnings: Output only. Likely mistakes in the definition. Only the calls that create or
@@ -326,6 +333,11 @@ class Job:
     dropped_event_count: int = 0
     last_dropped_event_time: datetime | None = None
     dead_letter_count: int = 0
+    dropped_run_count: int = 0
+    last_dropped_run_time: datetime | None = None
+    unrepaired_count: int = 0
+    first_unrepaired_time: datetime | None = None
+    last_unrepaired_time: datetime | None = None
     waits_for: str = ""
     stalls: tuple[Stall, ...] = field(default=(), compare=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)

@@ -66,6 +66,7 @@ class Repair:
         in_progress: Some of the times are running, or can start without further action.
         complete: Every time has succeeded or is excluded.
         notes: What a repair cannot fix, such as a pause, and what to do about it.
+        repeated: The `request_id` had already begun a repair, so this call changed nothing.
     """
 
     job: str
@@ -76,3 +77,4 @@ class Repair:
     in_progress: bool = False
     complete: bool = False
     notes: tuple[str, ...] = ()
+    repeated: bool = False

@@ -176,6 +176,9 @@ class Run:
         children: For a parent, how its children have ended so far. List them with the filter
             `parent=NAME`.
         only: For a partial run, the parts or hosts that its trigger chose.
+        erased: It is older than `limits.run_retention`, so its input and output were erased.
+        repeated: A trigger found that its `request_id` had already created this run, and changed
+            nothing. Check `state`, because the run may have ended.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -231,6 +234,8 @@ class Run:
     only: tuple[str, ...] = ()
     blocked_by: str = field(default="", compare=False)
     outdated: bool = field(default=False, compare=False)
+    erased: bool = False
+    repeated: bool = field(default=False, compare=False)
 
     @property
     def job(self) -> str:
