@@ -103,6 +103,37 @@ async def test_a_sync_has_the_same_warnings_and_reads_the_functions(team):
         ]
 
 
+async def with_history(team, job):
+    team.tocsin("job apply -f -", f"{{{job}}}")
+    await team.cluster.advance("2d")
+
+
+@pytest.mark.parametrize(
+    ("report", "warns"),
+    [
+        ("cron: 0 3 * * *, needs: orders", True),
+        ("cron: 0 3 * * *, needs: [{job: orders, match: day}]", True),
+        ("cron: 5 2 * * *, needs: [{job: orders, offset: -1d}]", True),
+        ("cron: 5 2 * * *, needs: orders", False),
+        ("cron: 0 3 * * *, needs: orders, start: '2027-03-06T00:00:00Z'", False),
+        ("cron: 0 3 * * *, needs: orders, paused: true", False),
+    ],
+)
+async def test_a_first_run_whose_input_is_older_than_its_upstream_job(team, report, warns):
+    await team.cluster.advance("2027-03-05T02:07:00Z")
+    jobs = (
+        "job: orders, cron: 0 2 * * *, handler: work, misfire: latest",
+        f"job: report, handler: work, {report}",
+    )
+    found = applied(team, *jobs)
+    assert ["will start without any run of default/orders" in x for x in found] == [True] * warns
+    for line in found:
+        team.tocsin(line.rpartition("tocsin ")[2])
+        await team.cluster.advance(5)
+        assert team.started == ["orders"]
+    assert not applied(team, *jobs)
+
+
 def pair(report, need, load=f"cron: 0 4 * * *, {NEW_YORK}"):
     return (
         f"job: load, {load}, handler: work, misfire: latest",
@@ -122,10 +153,15 @@ def pair(report, need, load=f"cron: 0 4 * * *, {NEW_YORK}"):
         (pair("0 4 * * *", "offset: -1d"), None),
         (pair("0 0 * * *", "match: day"), None),
         (pair("0 0 * * *", "match: day", "cron: 0 11 * * *"), None),
-        (pair("0 0 * * *", "offset: 4h", f"cron: 0 * * * *, {NEW_YORK}"), None),
+        (pair("0 0 * * *", "offset: 4h", f"cron: 0 * * * *, {NEW_YORK}"), "2027-03-14"),
+        (pair("0 6 * * *", "offset: -6h", "cron: 0 * * * *"), "2027-03-14"),
+        (pair("0 0 * * *", "offset: -1h", f"cron: 0 * * * *, {NEW_YORK}"), None),
+        (pair("0 0 * * *", "offset: 0s", "cron: 0 * * * *"), None),
+        (pair("0 * * * *", "offset: 4h", f"cron: 0 * * * *, {NEW_YORK}"), None),
     ],
 )
 async def test_a_need_that_moves_when_the_clocks_change(team, jobs, day):
+    await with_history(team, jobs[0])
     found = applied(team, *jobs)
     assert len(found) == bool(day)
     for line in found:
@@ -147,7 +183,9 @@ async def test_a_need_that_moves_when_the_clocks_change(team, jobs, day):
     ],
 )
 async def test_a_job_that_is_due_before_its_input(team, report, need, load, warns):
-    found = applied(team, *pair(report, need, f"cron: {load}, {NEW_YORK}"))
+    jobs = pair(report, need, f"cron: {load}, {NEW_YORK}")
+    await with_history(team, jobs[0])
+    found = applied(team, *jobs)
     assert ["from an earlier day" in line for line in found] == [True] * warns
 
 

@@ -22,6 +22,7 @@ class Timeline:
 
     def __init__(self, spec: JobSpec, anchor_time_ms: int) -> None:
         self.spec, self.zone = spec, windows.zone_of(spec)
+        self.anchor_time_ms = anchor_time_ms
         self._table = Timetable.build(spec.schedules, anchor_time_ms=anchor_time_ms)
 
     def following(self, after_ms: int) -> int | None:
@@ -85,11 +86,21 @@ class Pairing:
         for change_ms in sorted({*job.clock_changes(now_ms), *upstream.clock_changes(now_ms)}):
             start_ms = max(now_ms, change_ms - max(offset_ms, 0) - DAY_MS)
             for time_ms in job.times(start_ms, _TIMES_PER_CHANGE):
-                if self._is_moved(time_ms, usual_ms):
+                if self._is_moved(time_ms, usual_ms) or self._is_day_cut_elsewhere(time_ms):
                     return job.day(time_ms)
                 if time_ms > change_ms - min(offset_ms, 0) + DAY_MS:
                     break
         return None
+
+    def _is_day_cut_elsewhere(self, time_ms: int) -> bool:
+        """Whether an offset in hours ends a daily or rarer window at an unusual local time."""
+        job, upstream, until_ms = self.job, self.upstream, time_ms + self.need.offset_ms
+        drift_ms = job.utc_offset_ms(until_ms) - job.utc_offset_ms(time_ms)
+        if not (drift_ms and self.need.offset_ms % DAY_MS):
+            return False
+        actual_ms, intended_ms = upstream.newest(until_ms), upstream.newest(until_ms - drift_ms)
+        is_frequent = 0 < abs((actual_ms or 0) - (intended_ms or 0)) <= _LONGEST_CHANGE_MS
+        return is_frequent and time_ms - (job.newest(time_ms - 1) or 0) >= _SHORTEST_DAY_MS
 
     def _is_moved(self, time_ms: int, usual_ms: int) -> bool:
         """Whether a window ends at an unusual time of the upstream's clock, and that matters.

@@ -17,6 +17,7 @@ from tocsin_node.config import Config
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     ALARM_EVENTS,
+    DAY_MS,
     JobSpec,
     Need,
     Notify,
@@ -27,7 +28,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
-from tocsin_node.planning.windows import zone_of
+from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
 from tocsin_node.schedule import BadSchedule
 
 RELATED_MAX = 32
@@ -205,7 +206,7 @@ class Review:
         pairing = Pairing(self._timeline(name, spec), need, self._timeline(need.job, upstream))
         if (day := pairing.moved_day(self.now_ms)) is not None:
             fix = "use match: day, with an offset in whole days if you need one"
-            if pairing.job.zone.key != pairing.upstream.zone.key:
+            if pairing.job.zone.key != pairing.upstream.zone.key and not need.offset_ms % DAY_MS:
                 fix = "give both jobs one time zone" + ("" if need.same_day else f", or {fix}")
             return [
                 f"when the clocks change, its run of {day} needs a different run of {need.job} "
@@ -216,7 +217,32 @@ class Review:
                 f"it is due before {need.job}, so it uses that job's run from an earlier day; add "
                 "match: day to wait for the same day's, and offset: -1d to keep the day before's"
             ]
-        return []
+        return list(self._of_first_input(name, pairing)) if self.knows_stored else []
+
+    def _of_first_input(self, name: str, pairing: Pairing) -> Iterator[str]:
+        """Warns if a job's next run needs only times from before its upstream job began."""
+        state, need, spec = self.state, pairing.need, pairing.job.spec
+        is_paused = stored.paused if (stored := state.job(name)) else spec.start_paused
+        time_ms = pairing.job.following(self.now_ms)
+        if time_ms is None or is_paused or not _repeats(pairing.upstream.spec):
+            return
+        until_ms = shifted_ms(spec, need, time_ms)
+        input_ms = pairing.upstream.newest(until_ms) or 0
+        if input_ms > pairing.upstream.anchor_time_ms:
+            return
+        if (upstream := state.job(need.job)) is not None:
+            runs = islice(state.runs_by_job.get(need.job, ()), _RUNS_MAX)
+            is_backfilled = any(state.runs[run].nominal_time_ms == input_ms for run in runs)
+            if is_backfilled or decided_before(state, upstream, until_ms):
+                return
+        fix = "give it a later start"
+        if input_ms:
+            at = time_text(input_ms)
+            fix += f", or first run: tocsin job backfill {need.job} --from {at} --to {at} --again"
+        yield (
+            f"its run of {time_text(time_ms)} will start without any run of {need.job}, because "
+            f"times before a job's first are not required; {fix}"
+        )
 
     def _timeline(self, name: str, spec: JobSpec) -> Timeline:
         job = self.state.job(name)
