@@ -45,18 +45,18 @@ def slow(number: int) -> float:
     return time.monotonic() - began
 
 
-def _get(url: str, tls: ssl.SSLContext) -> None:
-    """Over HTTPS, a thread keeps its connection, or handshakes would be most of the work."""
+def _get(url: str, tls: ssl.SSLContext, *, keeps: bool) -> None:
+    """Like the worker, it opens a connection for each request, unless it `keeps` one per thread."""
     parts = urlsplit(url)
     if parts.scheme == "http":
         connection = http.client.HTTPConnection(parts.netloc)
-    elif hasattr(_thread, "connection"):
+    elif keeps and hasattr(_thread, "connection"):
         connection = _thread.connection
     else:
         connection = _thread.connection = http.client.HTTPSConnection(parts.netloc, context=tls)
     connection.request("GET", "/")
     connection.getresponse().read()
-    if parts.scheme == "http":
+    if not keeps:
         connection.close()
 
 
@@ -65,8 +65,10 @@ def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     work: Callable[[], object] = logs if kind == "logs" else function
     if kind == "command":
         work = functools.partial(subprocess.run, ["/bin/sh", "-c", COMMAND], capture_output=True)
-    elif kind in ("http", "https"):
-        work = functools.partial(_get, url, ssl.create_default_context(cafile=pem))
+    elif kind in ("http", "https", "reuse"):
+        work = functools.partial(
+            _get, url, ssl.create_default_context(cafile=pem), keeps=kind == "reuse"
+        )
     used = sum(os.times()[:4])
     with ThreadPoolExecutor(int(slots)) as threads:
         list(threads.map(lambda _: work(), range(int(count))))

@@ -32,13 +32,13 @@ from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.runtime.ports import free_ports
 
 SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x200", "https:1x8")
-SHAPES += ("logs:1x8", "slow:1x8")
+SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
 QUIET_CORES = 0.15  # below this, the uploads of logs have ended
 LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
-_SHAPE = re.compile(r"(function|logs|command|https?|slow):([1-9]\d?)x([1-9]\d{0,3})")
+_SHAPE = re.compile(r"(function|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
 
 
 def main() -> None:
@@ -100,8 +100,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     count = max(1, options.jobs // SLOW_SHARE) if kind == "slow" else options.jobs
     scratch, (port,) = cluster.scratch, free_ports(1)
     pem, _ = self_signed(scratch.folder)
-    url = f"{'https' if kind == 'https' else 'http'}://127.0.0.1:{port}/"
-    secure = [str(pem)] if kind == "https" else []
+    secure = [str(pem)] if kind in ("https", "reuse") else []
+    url = f"{'https' if secure else 'http'}://127.0.0.1:{port}/"
     scratch.start("site", ["-m", "bench._ordinary", "site", str(port), *secure])
     async with cluster.client() as client:
         await cluster.leader(client)
@@ -137,6 +137,8 @@ def _worker_command(kind: str, config: str, slots: str, pem: Path) -> list[str]:
     if kind in ("function", "logs", "slow"):
         return ["-m", "bench._ordinary", "worker", config, slots]
     http = ["http", "--allow-network", "127.0.0.1/32", "--ca", str(pem)]
+    if kind == "reuse":
+        http.append("--reuse-connections")
     which = ["shell"] if kind == "command" else http
     return ["-m", "tocsin", "-c", config, "worker", *which, "--slots", slots]
 
@@ -144,7 +146,7 @@ def _worker_command(kind: str, config: str, slots: str, pem: Path) -> list[str]:
 def _job(kind: str, number: int, due: datetime, url: str) -> Job:
     if kind == "command":
         handler, payload = "shell", ShellPayload(_ordinary.COMMAND).to_json_bytes()
-    elif kind in ("http", "https"):
+    elif kind in ("http", "https", "reuse"):
         handler, payload = "http", HttpPayload(url=url).to_json_bytes()
     else:
         handler, payload = kind, json.dumps({"number": number} if kind == "slow" else {}).encode()

@@ -127,16 +127,18 @@ def test_retry_after_may_be_a_date_and_nonsense_is_none(site: Site) -> None:
     assert failure({"url": f"{site.url}/"}).retry_after is None
 
 
-def test_of_a_large_answer_the_beginning_is_kept_and_the_end_not_waited_for(site: Site) -> None:
-    def endless(request: BaseHTTPRequestHandler) -> None:
-        request.send_response(200)
-        request.send_header("Content-Length", str(10**12))
-        request.end_headers()
-        while True:
-            request.wfile.write('"\u00e9'.encode() * 10_000)
+def test_a_large_response_is_read_to_its_end_and_its_beginning_is_kept(site: Site) -> None:
+    step, steps = '"\u00e9'.encode() * 300_000, []
 
-    site.answers["/"] = endless
+    def progress(request: BaseHTTPRequestHandler) -> None:
+        reply(200, **{"Content-Length": str(30 * len(step))})(request)
+        for number in range(30):
+            steps.append(number)
+            request.wfile.write(step)
+
+    site.answers["/"] = progress
     did = call({"url": f"{site.url}/", "timeout_s": WITHIN})
+    assert len(steps) == 30
     assert did["body_truncated"] is True
     assert did["body"].startswith('"\u00e9')
     assert len(json.dumps(did, ensure_ascii=False).encode()) <= 16 * 1024

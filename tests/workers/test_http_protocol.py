@@ -5,11 +5,11 @@ import json
 import socket
 import threading
 
-import httpcore
 import pytest
 
 from tests.support.http_site import Site, ok, reply
 from tests.workers.test_http import WITHIN, call, failure
+from tocsin.workers import _http_transport
 from tocsin.workers import http as worker
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError, check_url
 from tocsin.workers.secrets import Secrets
@@ -105,16 +105,16 @@ def test_the_attempt_timeout_governs_unless_the_job_sets_one(site, monkeypatch, 
 
 
 def test_a_silent_address_gets_only_a_share_of_the_time(site, dns, monkeypatch):
-    dns["two.example"] = ["127.0.0.2", "127.0.0.1"]
-    connect, waits = httpcore.SyncBackend.connect_tcp, []
+    dns["two.example"] = ["127.0.0.1", "127.0.0.1"]
+    wait, waits = _http_transport.wait_until_connected, []
 
-    def silent_first(self, host, port, timeout):
-        if host == "127.0.0.2":
-            waits.append(timeout)
-            raise httpcore.ConnectTimeout
-        return connect(self, host, port, timeout)
+    def silent_first(new, timeout_s):
+        if not waits:
+            waits.append(timeout_s)
+            raise TimeoutError
+        wait(new, timeout_s)
 
-    monkeypatch.setattr(httpcore.SyncBackend, "connect_tcp", silent_first)
+    monkeypatch.setattr(_http_transport, "wait_until_connected", silent_first)
     assert (
         call({"url": site.url.replace("127.0.0.1", "two.example"), "timeout_s": 8})["body"] == "ok"
     )
@@ -185,3 +185,30 @@ def test_payloads_without_new_features_keep_their_keys():
     }
     assert set(json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())) == released
     assert json.loads(HttpPayload(url="http://x").to_json_bytes())["timeout_s"] == 30
+
+
+def test_a_response_that_never_ends_times_out(site):
+    def unfinished(request):
+        reply(200, bytes(2**21), **{"Content-Length": str(2**22)})(request)
+        request.rfile.read()
+
+    site.default = unfinished
+    failed = failure({"url": site.url, "timeout_s": 1})
+    assert (failed.kind, "did not end" in str(failed)) == ("request-timed-out", True)
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "expected"),
+    [
+        ("{}", {}, ["application/json"]),
+        (" [{{attempt}}]", {}, ["application/json"]),
+        ("{}", {"content-type": "text/plain"}, ["text/plain"]),
+        ("{not json", {}, []),
+        ("7", {}, []),
+        (None, {}, []),
+    ],
+)
+def test_a_json_body_has_its_content_type_by_default(site, body, headers, expected):
+    call({"url": site.url, "method": "POST", "body": body, "headers": headers})
+    sent = site.requests[0][2]
+    assert [text for name, text in sent.items() if name.lower() == "content-type"] == expected

@@ -11,7 +11,6 @@ from tests.workers.test_http import LOCAL
 from tocsin import Job, RetryPolicy, RunState
 from tocsin.testing import Cluster
 from tocsin.workers import _http_connections
-from tocsin.workers._http_transport import READ_BYTES_MAX
 from tocsin.workers.http import create_http_worker
 from tocsin.workers.http_payload import HttpPayload
 
@@ -19,7 +18,7 @@ __all__ = ["site"]
 
 
 @pytest.fixture
-async def get(site, monkeypatch):
+async def get(site, monkeypatch, request):
     """Runs a job, and returns the port that its request came from."""
     monkeypatch.setattr(_http_connections, "IDLE_S", 600)
     monkeypatch.setattr(_http_connections, "AGE_MAX_S", 600)
@@ -30,8 +29,8 @@ async def get(site, monkeypatch):
 
     monkeypatch.setattr(_http_connections.IdleConnections, "_sweep", no_sweep)
 
-    async def get(job, path="/", attempts=2):
-        payload = HttpPayload(url=site.url + path).to_json_bytes()
+    async def get(job, path="/", attempts=2, **keys):
+        payload = HttpPayload(url=site.url + path, **keys).to_json_bytes()
         retry = RetryPolicy(max_attempts=attempts)
         await cluster.client.apply_job(
             Job(name=job, handler="http", payload=payload, retry_policy=retry)
@@ -41,10 +40,38 @@ async def get(site, monkeypatch):
         return site.ports[-1]
 
     async with Cluster.embedded() as cluster:
-        await cluster.serve(create_http_worker(policy=LOCAL))
+        options = getattr(request, "param", {"reuse_connections": True})
+        await cluster.serve(create_http_worker(policy=LOCAL, **options))
         yield get
     for pool in pools:
         pool._close_old(float("inf"))
+
+
+@pytest.mark.parametrize("get", [{}], indirect=True)
+async def test_by_default_each_request_has_its_own_connection(get, site):
+    assert await get("red/a") != await get("red/a")
+    assert site.requests[0][2]["Connection"] == "close"
+
+
+async def test_a_post_neither_takes_nor_leaves_a_connection(get):
+    first = await get("red/a")
+    assert await get("red/b", method="POST") != first
+    assert await get("red/a") == first
+
+
+async def test_a_request_is_resent_if_a_reused_connection_closes_before_its_response(get, site):
+    first = await get("red/a")
+
+    def close_if_reused(request):
+        if request.client_address[1] == first:
+            request.close_connection = True
+        else:
+            ok(request)
+
+    site.default = close_if_reused
+    second = await get("red/b")
+    assert site.ports == [first, first, second]
+    assert site.requests[1] == site.requests[2]
 
 
 async def test_only_one_namespace_shares_a_connection_and_never_at_the_last_attempt(get):
@@ -54,7 +81,7 @@ async def test_only_one_namespace_shares_a_connection_and_never_at_the_last_atte
     assert await get("red/b") == first
 
 
-async def test_a_connection_is_not_reused_after_a_close_or_an_unread_response(get, site):
+async def test_a_connection_is_not_reused_after_a_close_or_a_server_error(get, site):
     closed = threading.Event()
 
     def answer_and_close(request):
@@ -62,11 +89,11 @@ async def test_a_connection_is_not_reused_after_a_close_or_an_unread_response(ge
         request.connection.shutdown(socket.SHUT_RDWR)
         closed.set()
 
-    site.answers = {"/close": answer_and_close, "/long": reply(200, bytes(2 * READ_BYTES_MAX))}
+    site.answers = {"/close": answer_and_close, "/error": reply(500)}
     site.answers["/last"] = reply(200, Connection="close")
     ports = [await get("red/a", "/close")]
     await until(closed.is_set)
-    ports += [await get("red/a", "/long"), await get("red/a", "/last")]
+    ports += [await get("red/a", "/error", expected_status=[500]), await get("red/a", "/last")]
     assert len({*ports, await get("red/a")}) == 4
 
 

@@ -93,6 +93,12 @@ def _network_options(command: Callable[..., None]) -> Callable[..., None]:
 @worker_options("default", "Maximum concurrent requests.")
 @host_options
 @secrets_dir_option
+@click.option(
+    "--reuse-connections",
+    is_flag=True,
+    help="Let requests other than POST and PATCH share connections. This saves CPU, but a request "
+    "is sent again if the server closes its connection.",
+)
 @_network_options
 @cluster_options
 @pass_settings
@@ -112,7 +118,7 @@ def http_(settings: Settings, /, **options: Any) -> None:
     from tocsin.workers.http import create_http_worker  # noqa: PLC0415 - needs grpc
 
     arguments = _worker_arguments(settings, options)
-    arguments.update(host=options["host"], labels=options["labels"])
+    arguments |= {key: options[key] for key in ("host", "labels", "reuse_connections")}
     start_logging()
     check_target(settings)
     create_http_worker(settings.target, **arguments).run()

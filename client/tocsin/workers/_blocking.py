@@ -26,19 +26,27 @@ class _Request(Generic[_T]):
         self._variables = contextvars.copy_context()
         self.wake: queue.SimpleQueue[object] = queue.SimpleQueue()
         self.returned: list[_T] = []
-        self.error: BaseException = TimeoutError()
+        self.raised: list[BaseException] = []
 
     def run_sync(self) -> bool:
         try:
             self.returned.append(self._variables.run(self._function))
         except BaseException as error:
-            self.error = error
+            self.raised.append(_without_frames(error))
         self.wake.put(None)
         return not self.returned
 
     def no_thread(self, error: RuntimeError) -> None:
-        self.error = error
+        self.raised.append(_without_frames(error))
         self.wake.put(None)
+
+
+def _without_frames(error: BaseException) -> BaseException:
+    """Drops tracebacks, whose reference cycles would keep a call's data until a full collection."""
+    link: BaseException | None = error
+    while link is not None:
+        link = link.with_traceback(None).__context__
+    return error
 
 
 @functools.cache
@@ -66,4 +74,4 @@ def call_until_stopped(context: Context, function: Callable[[], _T], timeout_s: 
     if request.returned:
         return request.returned[0]
     context.check()
-    raise request.error
+    raise request.raised.pop() if request.raised else TimeoutError()

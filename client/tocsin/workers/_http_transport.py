@@ -8,16 +8,18 @@ from __future__ import annotations
 import codecs
 import contextlib
 import email.message
+import functools
 import socket
 import ssl
 import threading
 import time
 import urllib.parse
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import httpcore
+from httpcore._backends.sync import SyncStream  # no public class wraps a given socket
 
 from tocsin.workers._addresses import (
     AddressPolicy,
@@ -27,11 +29,13 @@ from tocsin.workers._addresses import (
     resolved,
 )
 from tocsin.workers._http_connections import Connection, IdleConnections
+from tocsin.workers._http_sockets import start_connecting, wait_until_connected
 from tocsin.workers.http_payload import check_url
 
-READ_BYTES_MAX = 1024 * 1024  # of a response; the rest is not waited for
+KEPT_BYTES_MAX = 1024 * 1024  # of a response; the rest is read and discarded
 NEXT_ADDRESS_AFTER_S = 5.0
 _NOT_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python's own codecs
+_IDEMPOTENT = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PUT"})  # RFC 9110, section 9.2.2
 _ANY_ADDRESS = AddressPolicy(allow_private=True)
 
 
@@ -91,12 +95,23 @@ class Response:
         return self.body.decode("utf-8", "replace")
 
 
+class _Request(NamedTuple):
+    method: str
+    url: httpcore.URL
+    headers: Mapping[str, str]
+    body: bytes | None
+
+
 class Transport(httpcore.NetworkBackend):
     """The connections of one attempt, one at a time. Any thread may call `abort`.
 
     Args:
-        idle: connections that this attempt may reuse and add to, unless it uses the proxy.
+        idle: connections that this attempt may reuse and add to. Only direct, idempotent requests
+            do, because a server may close a reused connection after it has begun the work.
         namespace: only attempts of one namespace share a connection.
+
+    Attributes:
+        has_response: whether the headers of the latest response have arrived.
     """
 
     def __init__(
@@ -119,11 +134,13 @@ class Transport(httpcore.NetworkBackend):
         self._socket: socket.socket | None = None
         self._aborted = False
         self._proxied = False
+        self.has_response = False
 
     def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None
     ) -> Response:
         """Sends one request. Raises AddressRefused, OSError or httpcore errors."""
+        self.has_response = False
         parts = check_url(url)
         host = parts.hostname or ""
         proxy = None
@@ -134,30 +151,63 @@ class Transport(httpcore.NetworkBackend):
         self._proxied = proxy is not None
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         address = httpcore.URL(scheme=parts.scheme, host=host, port=parts.port, target=target)
-        channel: contextlib.AbstractContextManager[
-            httpcore.ConnectionPool | httpcore.HTTPConnection
-        ]
-        if self._idle is None or proxy is not None:
-            channel, headers = self._pool(proxy), {"Connection": "close", **headers}
-        else:
-            channel = self._shared(self._idle, address.origin)
         fields = {"Host": parts.netloc, **headers}
         if body is None and method in ("PATCH", "POST", "PUT"):
             body = b""  # sends Content-Length: 0
-        with (
-            channel as sender,
-            sender.stream(
-                method,
-                address,
-                headers=[(name, text.encode("latin-1").strip()) for name, text in fields.items()],
-                content=body,
-            ) as response,
-        ):
+        if self._idle is not None and proxy is None and method in _IDEMPOTENT:
+            return self._send_shared(self._idle, _Request(method, address, fields, body))
+        request = _Request(method, address, fields | {"Connection": "close"}, body)
+        try:
+            with httpcore.ConnectionPool(self._tls, proxy=proxy, network_backend=self) as pool:
+                return self._exchange(pool, request)
+        finally:
+            self._close_handle()
+
+    def _send_shared(self, idle: IdleConnections, request: _Request) -> Response:
+        origin = request.url.origin
+        key = self._namespace, origin.scheme, origin.host, origin.port
+        keep = functools.partial(idle.put, key)
+        if reused := idle.take(key):
+            try:
+                return self._send_on(reused, request, keep)
+            except (httpcore.NetworkError, httpcore.RemoteProtocolError):
+                if self.has_response:
+                    raise
+        new = Connection(httpcore.HTTPConnection(origin, self._tls, network_backend=self))
+        return self._send_on(new, request, keep)
+
+    def _send_on(
+        self, connection: Connection, request: _Request, keep: Callable[[Connection], None]
+    ) -> Response:
+        is_healthy = False
+        try:
+            with self._lock:
+                self._socket = connection.handle
+                self._check_active()
+            response = self._exchange(connection.http, request)
+            is_healthy = response.status < 500  # After an error, uvicorn closes without notice.
+            return response
+        finally:
+            with self._lock:
+                connection.handle, self._socket = self._socket, None
+                is_healthy &= not self._aborted
+            if is_healthy:
+                keep(connection)
+            else:
+                connection.close()
+
+    def _exchange(
+        self, sender: httpcore.ConnectionPool | httpcore.HTTPConnection, request: _Request
+    ) -> Response:
+        method, url, fields, body = request
+        headers = [(name, text.encode("latin-1").strip()) for name, text in fields.items()]
+        with sender.stream(method, url, headers=headers, content=body) as response:
+            self.has_response = True
             data = bytearray()
+            # Hanging up early could stop an endpoint that reports progress while it works.
             for chunk in response.iter_stream():
-                data += chunk
-                if len(data) >= READ_BYTES_MAX:
-                    break
+                self._check_active()
+                data += chunk[: KEPT_BYTES_MAX - len(data)]
         received = {
             name.decode().lower(): text.decode("latin-1") for name, text in response.headers
         }
@@ -171,40 +221,11 @@ class Transport(httpcore.NetworkBackend):
                 with contextlib.suppress(OSError):
                     self._socket.shutdown(socket.SHUT_RDWR)
 
-    @contextlib.contextmanager
-    def _pool(self, proxy: httpcore.Proxy | None) -> Iterator[httpcore.ConnectionPool]:
-        try:
-            with httpcore.ConnectionPool(self._tls, proxy=proxy, network_backend=self) as pool:
-                yield pool
-        finally:
-            with self._lock:
-                if self._socket is not None:
-                    self._socket.close()
-                self._socket = None
-
-    @contextlib.contextmanager
-    def _shared(
-        self, idle: IdleConnections, origin: httpcore.Origin
-    ) -> Iterator[httpcore.HTTPConnection]:
-        key = self._namespace, origin.scheme, origin.host, origin.port
-        connection = idle.take(key) or Connection(
-            httpcore.HTTPConnection(origin, self._tls, network_backend=self)
-        )
-        is_complete = False
-        try:
-            with self._lock:
-                self._socket = connection.handle
-                self._check_active()
-            yield connection.http
-            is_complete = True
-        finally:
-            with self._lock:
-                connection.handle, self._socket = self._socket, None
-                is_complete &= not self._aborted
-            if is_complete:
-                idle.put(key, connection)
-            else:
-                connection.close()
+    def _close_handle(self) -> None:
+        with self._lock:
+            if self._socket is not None:
+                self._socket.close()
+            self._socket = None
 
     def connect_tcp(self, host: str, port: int, *_: Any, **__: Any) -> httpcore.NetworkStream:
         """Called by httpcore to connect to the target or to the proxy."""
@@ -212,14 +233,14 @@ class Transport(httpcore.NetworkBackend):
             return self._connect(host, port, self._policy.for_host(host))
         try:
             return self._connect(host, port, _ANY_ADDRESS)
-        except (OSError, httpcore.ConnectError) as error:
+        except OSError as error:
             raise httpcore.ProxyError(f"cannot connect to {host}:{port}: {error}") from None
 
     def _connect(self, host: str, port: int, policy: AddressPolicy) -> httpcore.NetworkStream:
         *others, last = (address for _, (address, _) in resolved(host, port, policy))
         for index, address in enumerate(others):
             share_s = (self._deadline - time.monotonic()) / (len(others) + 1 - index)
-            with contextlib.suppress(httpcore.ConnectError, httpcore.ConnectTimeout):
+            with contextlib.suppress(OSError):
                 return self._open(address, port, policy, min(share_s, NEXT_ADDRESS_AFTER_S))
         return self._open(last, port, policy, self._deadline - time.monotonic())
 
@@ -227,22 +248,23 @@ class Transport(httpcore.NetworkBackend):
         self, address: str, port: int, policy: AddressPolicy, timeout_s: float
     ) -> httpcore.NetworkStream:
         self._check_active()
-        stream = httpcore.SyncBackend().connect_tcp(address, port, max(0.001, timeout_s))
+        new = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
         try:
-            connected: socket.socket = stream.get_extra_info("socket")
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            if not policy.allows(peer := connected.getpeername()[0]):
+            start_connecting(new, (address, port))
+            with self._lock:
+                self._check_active()
+                self._socket = new.dup()  # TLS takes over the original
+            wait_until_connected(new, max(0.001, timeout_s))
+            if not policy.allows(peer := new.getpeername()[0]):
                 raise AddressRefused(
                     f"the connection to {address} reached {peer}, which is blocked"
                 )
-            with self._lock:
-                self._check_active()
-                self._socket = connected.dup()  # TLS takes over the original
         except BaseException:
-            stream.close()
+            new.close()
+            self._close_handle()
             raise
-        return stream
+        return SyncStream(new)
 
     def _check_active(self) -> None:
         if self._aborted:
-            raise TimeoutError("aborted before the request was sent")
+            raise TimeoutError("the request was aborted")

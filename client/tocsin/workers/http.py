@@ -2,7 +2,7 @@
 
 A request's connection is closed when the attempt must stop. Redirects are followed only if the job
 allows them. Each address is checked before connecting, and only a bounded part of the response is
-read. Proxy settings in the environment are ignored.
+kept. Proxy settings in the environment are ignored.
 """
 
 from __future__ import annotations
@@ -78,6 +78,7 @@ def create_http_worker(
     credentials: str | Path | None = None,
     proxy: Proxy | None = None,
     secrets_dir: str | Path | None = None,
+    reuse_connections: bool = False,
 ) -> Worker:
     """A worker whose one handler, `http`, makes requests. Other arguments as for Worker.
 
@@ -86,6 +87,8 @@ def create_http_worker(
         tls: for https, with any client certificate; None: what the machine trusts.
         proxy: for all requests; None: connect directly.
         secrets_dir: holds the secrets that jobs name, as `<namespace>/<name>`.
+        reuse_connections: whether requests other than POST and PATCH share connections. A request
+            is sent again if the server closes such a connection before it responds.
     """
     allowed = policy or AddressPolicy()
     secure = tls or client_context()
@@ -96,8 +99,8 @@ def create_http_worker(
             request = HttpPayload.from_json_bytes(payload)
         except (HttpPayloadError, TypeError) as error:
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
-        # A server may close an idle connection just as it is reused, which fails the attempt.
-        shared = idle if context.attempt < context.max_attempts else None
+        # Reuse can repeat a request, which a run's last attempt must not do.
+        shared = idle if reuse_connections and context.attempt < context.max_attempts else None
         return run_http(
             context, request, policy=allowed, tls=secure, proxy=proxy, secrets=secrets, idle=shared
         )
@@ -163,6 +166,8 @@ def run_http(
     url = filled(payload.url, values, in_url=True)
     if context.params:
         url, body = with_params(url, body, context.params)
+    if _is_json(body):
+        headers = merge_headers({"Content-Type": "application/json"}, headers)
     timeout_s = min(payload.timeout_s or _TIMEOUT_S_MAX, context.remaining() + _STOP_MARGIN_S)
     policy, tls, namespace = (
         policy or AddressPolicy(),
@@ -182,7 +187,7 @@ def run_http(
         raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
     except _FAILURES as error:
         # The cause is dropped because its text is not masked.
-        raise call.failure(error, time.monotonic() - began) from None
+        raise call.failure(error, time.monotonic() - began, transport) from None
     finally:
         transport.abort()
     return call.result(response, time.monotonic() - began)
@@ -192,6 +197,13 @@ def merge_headers(*layers: Mapping[str, str]) -> dict[str, str]:
     """Merges headers. A later one replaces an earlier one, regardless of case."""
     merged = {name.lower(): (name, text) for layer in layers for name, text in layer.items()}
     return dict(merged.values())
+
+
+def _is_json(body: bytes | None) -> bool:
+    try:
+        return body is not None and isinstance(json.loads(body), dict | list)
+    except (ValueError, RecursionError):
+        return False
 
 
 def _secret_headers(context: Context, payload: HttpPayload, secrets: Secrets) -> dict[str, str]:
@@ -282,13 +294,14 @@ class _Call:
             retry_after=parse_retry_after(retry_after) if retryable else None,
         )
 
-    def failure(self, error: Exception, elapsed_s: float) -> AttemptFailed:
+    def failure(self, error: Exception, elapsed_s: float, transport: Transport) -> AttemptFailed:
         kind, problem = "connect-failed", self._mask(str(error))[:ERROR_BODY_BYTES]
         limit_s = self._payload.timeout_s
         if isinstance(error, TimeoutError | httpcore.TimeoutException):
-            kind, problem = "request-timed-out", f"no response within {elapsed_s:.0f} s"
+            what = "the response did not end" if transport.has_response else "no response"
+            kind, problem = "request-timed-out", f"{what} within {elapsed_s:.0f} s"
             if limit_s is not None and elapsed_s >= limit_s:
-                problem = f"no response within {limit_s:g} s, the job's timeout_s"
+                problem = f"{what} within {limit_s:g} s, the job's timeout_s"
         elif any(isinstance(cause, ssl.SSLError) for cause in error.args):
             kind = "tls-failed"
         elif isinstance(error, httpcore.ProxyError):

@@ -1,0 +1,133 @@
+"""Healthy HTTP jobs on real servers, beside another job's errors and through reloads."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.support.api import until
+from tests.support.programs import require
+from tests.workers.test_http import LOCAL
+from tocsin import Job, OverlapPolicy, RetryPolicy, RunState
+from tocsin.testing import Cluster
+from tocsin.workers.http import create_http_worker
+from tocsin.workers.http_payload import HttpPayload
+from tocsin_node.runtime.ports import free_ports
+
+RUNS = 1_000
+CALLERS = 8
+RELOADS = 3
+HERE = Path(__file__).parent
+NGINX = """
+daemon off; pid nginx.pid; error_log stderr notice;
+events {}
+http {
+  client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp;
+  uwsgi_temp_path tmp; scgi_temp_path tmp;
+  log_format run $http_tocsin_run; access_log off;
+  server {
+    listen 127.0.0.1:%d;
+    location = /work { access_log executions run; return 200 ok; }
+    location = /fail { return 500; }
+    location = /fail_later { return 444; }
+  }
+}
+"""
+
+
+def uvicorn(folder, port):
+    """Returns the command, what it logs for each new process, and the number of processes."""
+    options = [f"--port={port}", f"--app-dir={HERE}", "--workers=2"]  # one cannot be reloaded
+    return [sys.executable, "-m", "uvicorn", *options, "served_apps:asgi"], "startup complete", 2
+
+
+def gunicorn(folder, port, *more):
+    options = [f"--bind=127.0.0.1:{port}", f"--pythonpath={HERE}", *more]
+    return [sys.executable, "-m", "gunicorn", *options, "served_apps:wsgi"], "Booting worker", 1
+
+
+def threaded_gunicorn(folder, port):
+    return gunicorn(folder, port, "--threads=4")
+
+
+def nginx(folder, port):
+    (folder / "nginx.conf").write_text(NGINX % port)
+    command = [require("nginx"), "-p", folder, "-c", "nginx.conf", "-e", "stderr"]
+    return command, "start worker processes", 1
+
+
+@contextlib.contextmanager
+def running(command, folder):
+    env = os.environ | {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}
+    with (
+        (folder / "log").open("w") as log,
+        subprocess.Popen(
+            command, cwd=folder, env=env, stdout=subprocess.DEVNULL, stderr=log, process_group=0
+        ) as process,
+    ):
+        try:
+            yield process
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def job(name, port):
+    return Job(
+        name=name,
+        handler="http",
+        payload=HttpPayload(url=f"http://127.0.0.1:{port}/{name}", method="POST").to_json_bytes(),
+        overlap_policy=OverlapPolicy.ALLOW,
+        # The cluster's clock stands still, so a run would wait for its retry forever.
+        retry_policy=RetryPolicy(non_retryable_errors=("bad-response", "connect-failed")),
+    )
+
+
+@pytest.mark.parametrize("server", [uvicorn, gunicorn, threaded_gunicorn, nginx])
+async def test_each_healthy_run_executes_once_in_one_attempt(server, tmp_path):
+    (port,) = free_ports(1)
+    command, started, processes = server(tmp_path, port)
+    runs = []
+
+    async def until_generation(number):
+        async with asyncio.timeout(120):
+            while (tmp_path / "log").read_text().count(started) < number * processes:
+                await asyncio.sleep(0.1)
+
+    async def call():
+        while len(runs) < RUNS or not reloading.done():
+            runs.append(await client.wait_run((await client.trigger("work")).name, 120))
+            if len(runs) % 10 == 0:
+                await client.trigger("fail_later" if len(runs) % 30 else "fail")
+
+    async def reload():
+        for number in range(1, RELOADS + 1):
+            while len(runs) < number * RUNS / (RELOADS + 2):
+                await asyncio.sleep(0.05)
+            process.send_signal(signal.SIGHUP)
+            await until_generation(number + 1)
+
+    def executions():
+        return (tmp_path / "executions").read_text().split()
+
+    with running(command, tmp_path) as process:
+        await until_generation(1)
+        async with Cluster.embedded() as cluster:
+            client = cluster.client
+            for name in ("work", "fail", "fail_later"):
+                await client.apply_job(job(name, port))
+            await cluster.serve(create_http_worker(policy=LOCAL))
+            async with asyncio.TaskGroup() as tasks:
+                reloading = tasks.create_task(reload())
+                for _ in range(CALLERS):
+                    tasks.create_task(call())
+        errors = Counter(each.error.message for run in runs for each in run.attempts if each.error)
+        outcomes = Counter((run.state, run.attempt_count) for run in runs)
+        assert outcomes == {(RunState.SUCCEEDED, 1): len(runs)}, errors
+        await until(lambda: len(executions()) >= len(runs))  # nginx logs after it responds
+    assert sorted(executions()) == sorted(run.name for run in runs)
