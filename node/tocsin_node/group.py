@@ -139,6 +139,8 @@ class RaftGroup:
             workers=len(workers),
             slots=sum(worker.slots for worker in workers),
             busy=sum(worker.busy for worker in workers),
+            # A stuck slot is also busy until its lease has expired.
+            stuck=sum(max(0, min(each.stuck, each.slots - each.busy)) for each in workers),
             oldest_due_time_ms=self.dispatcher.oldest_due_time_ms(),
         )
 

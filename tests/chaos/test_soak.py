@@ -121,8 +121,7 @@ class Soak:
         for _, name in cancelled + lost:
             until(lambda name=name: self.client.get_run(name).state == RunState.LEASED)
         self.finish(self.trigger("times-out"))
-        for _, name in cancelled:
-            self.client.cancel_run(name)
+        self.client.cancel_runs([name for _, name in cancelled])
         self.finish(cancelled)
         self.signal_workers(signal.SIGSTOP)
         try:

@@ -22,6 +22,11 @@ secrets_dir_option = click.option(
     metavar="DIR",
     help="Read the secrets that jobs name from DIR/NAMESPACE/NAME, at each attempt.",
 )
+max_stuck_option = click.option(
+    "--max-stuck",
+    type=Whole(1, 10_000),
+    help="Drain and exit when this many slots, or all, are taken by attempts that do not stop.",
+)
 destinations_dir_option = click.option(
     "--destinations-dir",
     type=click.Path(exists=True, file_okay=False, path_type=Path),

@@ -26,6 +26,7 @@ from tocsin.cli._worker_options import (
     check_target,
     encodable,
     host_options,
+    max_stuck_option,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -63,6 +64,7 @@ def worker() -> None:
 
 @worker.command(short_help="Run the commands of shell jobs on this machine.")
 @worker_options("default", "Maximum concurrent commands.")
+@max_stuck_option
 @host_options
 @click.option(
     "--pass-env",
@@ -80,7 +82,7 @@ def worker() -> None:
 @secrets_dir_option
 @cluster_options
 @pass_settings
-def shell(settings: Settings, /, **options: Any) -> None:
+def shell(settings: Settings, /, max_stuck: int | None, **options: Any) -> None:
     """Run the commands of shell jobs on this machine until Ctrl-C.
 
     Each command gets TOCSIN_RUN, TOCSIN_IDEMPOTENCY_KEY, TOCSIN_NOMINAL_TIME and
@@ -103,6 +105,7 @@ def shell(settings: Settings, /, **options: Any) -> None:
         raise click.UsageError(str(error)) from None
     check_target(settings)
     reap_orphans()
+    runner.max_stuck = max_stuck
     runner.run()
 
 
@@ -121,7 +124,8 @@ def list_(settings: Settings) -> None:
     """List the workers connected to the leader, and lost workers.
 
     A lost worker is disconnected but still holds leases. It is listed as lost until it reconnects
-    or its leases expire.
+    or its leases expire. A stuck slot is taken by a handler that did not stop when its attempt was
+    given up. Restart the worker to free it.
 
     \b
     Examples:
@@ -136,6 +140,12 @@ def list_(settings: Settings) -> None:
         [
             Column("WORKER", lambda worker: worker.worker_id),
             Column("BUSY", lambda worker: f"{worker.busy}/{worker.slots or '?'}", right=True),
+            Column(
+                "STUCK",
+                lambda worker: str(worker.stuck),
+                right=True,
+                wide=not any(w.stuck for w in workers),
+            ),
             Column("QUEUES", lambda worker: ",".join(worker.queues)),
             Column("HANDLERS", lambda worker: ",".join(worker.handlers)),
             Column("LAST HEARTBEAT", lambda worker: shown_instant(worker.last_heartbeat_time)),
@@ -284,4 +294,6 @@ def _after_drain(worker: WorkerInfo, left: Sequence[WorkerInfo], *, waited: bool
 def _state(worker: WorkerInfo) -> str:
     if worker.lost:
         return "lost"
-    return "draining" if worker.draining else "working"
+    if worker.draining:
+        return "draining"
+    return "stuck" if worker.stuck >= worker.slots else "working"

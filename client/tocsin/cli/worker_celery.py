@@ -8,15 +8,16 @@ import click
 
 from tocsin.cli._files import BadInput
 from tocsin.cli._options import Settings, cluster_options, pass_settings
-from tocsin.cli._worker_options import check_target, start_logging, worker_options
+from tocsin.cli._worker_options import check_target, max_stuck_option, start_logging, worker_options
 
 
 @click.command(short_help="Send tasks to a Celery application's broker.")
 @click.argument("app")
 @worker_options("default", "Maximum concurrent sends.")
+@max_stuck_option
 @cluster_options
 @pass_settings
-def celery(settings: Settings, /, app: str, **options: Any) -> None:
+def celery(settings: Settings, /, app: str, max_stuck: int | None, **options: Any) -> None:
     """Send the tasks of jobs from `tocsin import celery` until Ctrl-C.
 
     APP is what you pass to `celery -A`. A run succeeds when its task is sent, and your Celery
@@ -38,4 +39,5 @@ def celery(settings: Settings, /, app: str, **options: Any) -> None:
         raise BadInput(str(error)) from error
     start_logging()
     check_target(settings)
+    runner.max_stuck = max_stuck
     runner.run()

@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._values import DURATION
-from tocsin.cli._worker_options import check_target, start_logging, worker_options
+from tocsin.cli._worker_options import check_target, max_stuck_option, start_logging, worker_options
 
 if TYPE_CHECKING:
     from tocsin.workers.kubernetes_queues import Placement
@@ -77,6 +77,7 @@ def _seconds(context: click.Context, option: click.Parameter, value: Any) -> flo
     callback=_seconds,
     help="Kubernetes stops a pod after this long without its worker, 1s to 24h.",
 )
+@max_stuck_option
 @cluster_options
 @pass_settings
 def kubernetes(settings: Settings, /, **options: Any) -> None:
@@ -115,6 +116,7 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
             credentials=settings.credentials,
             **{key: options[key] for key in ("slots", "worker_id")},
         )
+        worker.max_stuck = options["max_stuck"]
         api = pods.Api(connection, placements[worker.queues[0]].namespace)
         with pods.stopping_if_refused(api, worker.abort):
             worker.run()

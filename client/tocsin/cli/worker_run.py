@@ -14,7 +14,7 @@ from tocsin.cli import _complete
 from tocsin.cli._grants import grant
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
-from tocsin.cli._worker_options import encodable, host_options, secrets_dir_option
+from tocsin.cli._worker_options import encodable, host_options, max_stuck_option, secrets_dir_option
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -55,6 +55,7 @@ def _memory_limit(context: click.Context, option: click.Parameter, value: str | 
     callback=_memory_limit,
     help="Drain and exit when the process uses more memory than this, such as 512MiB.",
 )
+@max_stuck_option
 @click.option(
     "--capture-printing/--no-capture-printing",
     default=None,
@@ -76,8 +77,8 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
 
     Options replace the values that the code passed to Worker. The command does not change any job:
     use `tocsin job sync` for that. After the first Ctrl-C or SIGTERM, the worker takes no new runs
-    and waits for running attempts. The second stops them. After --max-runs or --max-memory it exits
-    with code 0, so run it under a process manager that always restarts it.
+    and waits for running attempts. The second stops them. At one of the --max limits it exits with
+    code 0, so run it under a process manager that always restarts it.
 
     \b
     Examples:

@@ -66,6 +66,8 @@ class WorkerInfo:
         labels: The labels that it was started with.
         host: The name under which it has joined the roster, or empty.
         left_out_queues: Its queues whose `each_host` jobs leave it out, as it has no host name.
+        stuck: The slots taken by handlers that still run although the cluster has given up their
+            attempts.
         lost: It is disconnected but still holds leases. Its other details are unknown.
     """
 
@@ -82,3 +84,4 @@ class WorkerInfo:
     lost: bool = False
     host: str = ""
     left_out_queues: Sequence[str] = ()
+    stuck: int = 0

@@ -930,23 +930,65 @@ class Heartbeat(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Stopping(_message.Message):
+        """An attempt whose handler was asked to stop, but still runs."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        LEASE_FIELD_NUMBER: _builtins.int
+        MESSAGE_FIELD_NUMBER: _builtins.int
+        STACK_FIELD_NUMBER: _builtins.int
+        message: _builtins.str
+        """Why it must stop. The first 1,024 bytes are kept."""
+        stack: _builtins.str
+        """Where the handler is, without its variables. The last 8,192 bytes are kept."""
+        @_builtins.property
+        def lease(self) -> Global___Lease:
+            """The attempt's lease."""
+
+        def __init__(
+            self,
+            *,
+            lease: Global___Lease | None = ...,
+            message: _builtins.str = ...,
+            stack: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "message", b"message", "stack", b"stack"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SEQ_FIELD_NUMBER: _builtins.int
     ITEMS_FIELD_NUMBER: _builtins.int
+    STOPPING_FIELD_NUMBER: _builtins.int
+    STUCK_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """Counts the Heartbeat frames of this stream, from 1."""
+    stuck: _builtins.int
+    """The slots taken by handlers whose leases have ended, from all shards. 0 to `Hello.slots`."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Heartbeat.Item]:
         """The leases to renew, at most 10,000."""
+
+    @_builtins.property
+    def stopping(self) -> _containers.RepeatedCompositeFieldContainer[Global___Heartbeat.Stopping]:
+        """At most 32. If such a lease expires, its attempt gets this error, of kind `stuck`. The leader
+        keeps the newest for each lease in memory, so send them again on a new stream.
+        """
 
     def __init__(
         self,
         *,
         seq: _builtins.int = ...,
         items: _abc.Iterable[Global___Heartbeat.Item] | None = ...,
+        stopping: _abc.Iterable[Global___Heartbeat.Stopping] | None = ...,
+        stuck: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "seq", b"seq", "stopping", b"stopping", "stuck", b"stuck"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1432,6 +1474,7 @@ class Worker(_message.Message):
     LOST_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     LEFT_OUT_QUEUES_FIELD_NUMBER: _builtins.int
+    STUCK_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Its display name, which several processes can share."""
     instance_id: _builtins.str
@@ -1448,6 +1491,8 @@ class Worker(_message.Message):
     """It is disconnected but still holds leases. Its queues, handlers and other details are unknown."""
     host: _builtins.str
     """The host name in its Hello, or empty."""
+    stuck: _builtins.int
+    """The slots taken by handlers that still run although the cluster has given up their attempts."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues that it takes runs from."""
@@ -1484,10 +1529,11 @@ class Worker(_message.Message):
         lost: _builtins.bool = ...,
         host: _builtins.str = ...,
         left_out_queues: _abc.Iterable[_builtins.str] | None = ...,
+        stuck: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat_time", b"last_heartbeat_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "stuck", b"stuck", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -39,6 +39,7 @@ from tocsin.worker._lease import START_WITHIN, Lease
 from tocsin.worker._logs import Uploader
 from tocsin.worker._reports import Ended, Item, Report, wire_lease
 from tocsin.worker._secrets import Secrets, revealed
+from tocsin.worker._stacks import stack_of
 from tocsin.worker._text import loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")
@@ -192,6 +193,7 @@ class WorkerServices:
     loop: asyncio.AbstractEventLoop | None = None
     capture_printing: bool | None = None
     ended: list[Ended] = field(default_factory=list)
+    loop_thread_id: int = field(default_factory=threading.get_ident)
     traced: bool = field(default_factory=spans.enabled)
 
     def flush(self) -> None:
@@ -211,7 +213,7 @@ class Attempt(Control):
 
     __slots__ = (
         *("__weakref__", "_clock", "_handler", "_services", "_index", "_lease", "_payload"),
-        *("_details", "_assignment", "_tees", "_timeout_time", "name"),
+        *("_details", "_assignment", "_tees", "_timeout_time", "_place", "name"),
     )
 
     def __init__(
@@ -225,6 +227,7 @@ class Attempt(Control):
         self._details: AttemptDetails | None = None
         # One for each stream and thread that has printed.
         self._tees: dict[tuple[_printing.Write, int], _printing.Tee] | None = None
+        self._place: object = None  # the ID of the handler's thread, or its coroutine
         lease, self._assignment, self._payload, self._index = assigned
         self._lease = lease
         self.name = lease.key[0]
@@ -336,6 +339,7 @@ class Attempt(Control):
         The report is only queued here. `ThreadRunner` sends it to the session.
         """
         self._lease.begun = now = self._clock()
+        self._place = threading.get_ident()
         handler = self._known_handler()
         report: Report
         retire = False
@@ -382,6 +386,7 @@ class Attempt(Control):
             if interrupt is not None:
                 interrupt.close()
         if type(value) is CoroutineType:
+            self._place = value
             value = _returned.result_of(value, context, self._services.loop)
         return encoded_result(value, raw=handler.raw)
 
@@ -436,6 +441,7 @@ class Attempt(Control):
             coroutine = handler.function(context)
         else:
             coroutine = self._call(handler, context)()
+        self._place = coroutine
         return coroutine
 
     async def _wrapped_async(self, handler: Handler, context: Context) -> Any:
@@ -496,6 +502,11 @@ class Attempt(Control):
 
     def end(self, report: Report) -> None:
         self._services.ends.put([(self._lease, report)])
+
+    def stack(self) -> str:
+        if isinstance(place := self._place, int):
+            return stack_of(place)
+        return stack_of(self._services.loop_thread_id, place)
 
     def _known_handler(self) -> Handler:
         assert self._handler is not None, "the attempt has no handler"

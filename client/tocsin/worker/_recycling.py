@@ -1,4 +1,4 @@
-"""Limits on a worker's lifetime: a number of attempts, and the memory of its process."""
+"""Limits on a worker's lifetime: its attempts, its memory and its stuck slots."""
 
 from __future__ import annotations
 
@@ -20,9 +20,12 @@ class Lifetime:
         ValueError: a limit is invalid.
     """
 
-    def __init__(self, max_runs: int | None, max_memory: int | str | None) -> None:
-        if max_runs is not None and (type(max_runs) is not int or max_runs < 1):
-            raise ValueError(f"max_runs is {max_runs!r}: it must be a whole number, at least 1")
+    def __init__(
+        self, max_runs: int | None, max_memory: int | str | None, max_stuck: int | None = None
+    ) -> None:
+        for name, count in (("max_runs", max_runs), ("max_stuck", max_stuck)):
+            if count is not None and (type(count) is not int or count < 1):
+                raise ValueError(f"{name} is {count!r}: it must be a whole number, at least 1")
         size = max_memory if type(max_memory) is int else size_bytes(max_memory)
         if max_memory is not None and (size is None or size < MEMORY_BYTES_MIN):
             raise ValueError(
@@ -31,12 +34,19 @@ class Lifetime:
             )
         self._max_runs = max_runs
         self._max_bytes = size
+        self._max_stuck = max_stuck
         self.starts_left = max_runs or sys.maxsize
 
     def started(self, count: int) -> str | None:
         """Counts attempts that have started. Returns the reason to drain, if there is one."""
         self.starts_left -= count
         return None if self.starts_left > 0 else f"reached max_runs ({self._max_runs})"
+
+    def stuck(self, count: int, slots: int) -> str | None:
+        """Returns the reason to drain with `count` stuck slots, if there is one."""
+        if self._max_stuck is None or count < min(self._max_stuck, slots):
+            return None
+        return f"has {count} of {slots} slots stuck, with max_stuck {self._max_stuck}"
 
     def ended(self) -> str | None:
         """Checks memory after attempts have ended. Returns the reason to drain, if there is one.

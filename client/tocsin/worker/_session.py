@@ -34,6 +34,7 @@ from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
 from tocsin.worker._sharing import Share
+from tocsin.worker._stuck import Stoppable, StoppingAttempts
 
 if TYPE_CHECKING:
     from tocsin.worker._shards import ShardSessions
@@ -61,7 +62,7 @@ CROSSED_WITHIN = 0.25
 FEATURES = ("params", "fan-out")  # optional assignment features that this worker supports
 
 
-class Attempt(Protocol):
+class Attempt(Stoppable, Protocol):
     """The session's view of a running attempt."""
 
     progress: float  # the fraction of the work that is done, from 0 to 1
@@ -92,7 +93,7 @@ class Session:
         start: starts attempts, and is called on the session's loop. When an attempt ends, its
             report must be passed to `ended`.
         clock: returns the time in seconds. It must keep advancing while the process is suspended.
-        lifetime: the limits on attempts and memory at which the worker drains itself.
+        lifetime: the limits at which the worker drains itself.
     """
 
     def __init__(
@@ -107,6 +108,7 @@ class Session:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.table = LeaseTable()
+        self.stopping = StoppingAttempts()
         self.welcomes = 0  # number of handshakes that a leader has accepted
         self.is_connected = False
         self.share = Share()  # this shard's part of the free slots, if the cluster has shards
@@ -159,8 +161,8 @@ class Session:
     def drain(self, reason: str, until: float | None = None) -> None:
         """Stops taking runs. `run` returns once all attempts have ended and been acknowledged.
 
-        Attempts that still run at the time `until` are stopped. Without a leader, the last reports
-        are dropped after `REPORT_WITHIN` seconds.
+        It does not wait for stuck attempts. Others that still run at the time `until` are stopped.
+        Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
         """
         if until is not None:
             self._drain_time = until if self._drain_time is None else min(until, self._drain_time)
@@ -192,8 +194,9 @@ class Session:
             self._unconfirmed.clear()
             deadlines.cancel()
             await asyncio.gather(deadlines, return_exceptions=True)
-            for attempt in self._running.values():  # nothing will renew these attempts' leases
-                attempt.stop(LeaseLost("the session has ended"))
+            for key in self._running:  # nothing will renew these attempts' leases
+                self._stop(key, LeaseLost("the session has ended"))
+                self.stopping.lost(key, self._clock())
             for key in list(self._checkpoints.pending):
                 self._checkpoints.finish(key, LeaseLost("the session has ended"))
         if self._unacknowledged:
@@ -206,7 +209,9 @@ class Session:
         """Frees the slots of attempts that have ended, and queues their reports."""
         running, unacknowledged = self._running, self._unacknowledged
         reported: list[Ended] = []
-        is_usual = not (self._checkpoints.pending or self._void or self._lost)
+        is_usual = not (
+            self._checkpoints.pending or self._void or self._lost or self.stopping.attempts
+        )
         for end in ends:
             lease = end[0]
             key = lease.key
@@ -224,6 +229,9 @@ class Session:
 
     def _is_reported(self, key: Key, report: Report) -> bool:
         """Cleans up after an attempt, and returns whether to send its report."""
+        if key in self.stopping.stuck:
+            self._heartbeat_at_once()
+        self.stopping.ended(key)
         if key in self._checkpoints.pending:
             self._checkpoints.finish(key, LeaseLost("the attempt has ended"))
         if key in self._void:
@@ -359,6 +367,7 @@ class Session:
     def _begin_stream(self) -> None:
         """Resets the per-stream state: sequence numbers and the record of what was sent."""
         self.table.new_stream()
+        self.stopping.new_stream()
         self._checkpoints.new_stream()
         self._heartbeats = Heartbeats(self.table)
         self._reports = Reports(self._unacknowledged, self._identity.slots)
@@ -557,7 +566,7 @@ class Session:
     def _take_cancel(self, cancel: worker_pb2.Cancel) -> None:
         key = _key(cancel.lease)
         if key in self._running:
-            self._running[key].stop(Cancelled(cancel.reason or "cancelled"))
+            self._stop(key, Cancelled(cancel.reason or "cancelled"))
         elif (lease := self.table.get(key)) is not None and self._withdraw(lease):
             self._report(lease, Item(lease=cancel.lease, cancelled=True))
             self.wake_up()
@@ -642,6 +651,8 @@ class Session:
         if now >= self._heartbeats.due():
             heartbeat = self._heartbeats.next_frame(self._running, now)
             if heartbeat is not None:
+                self.stopping.describe(heartbeat, now)
+                heartbeat.stuck = self._worker.stuck_count()
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
             if self._reports.uses_groups and self._credit != self._current_credit():
@@ -866,26 +877,40 @@ class Session:
         """Drops a lease that the leader has ended, and stops its attempt."""
         self.table.drop(key)
         self._checkpoints.finish(key, LeaseLost("the leader has ended the lease"))
-        attempt = self._running.get(key)
-        if attempt is not None:
+        if key in self._running:
             log.warning("%s: the lease with token %d was lost", *key)
             self._lost.add(key)
             if key not in self._void:
                 self._forgotten_token = max(self._forgotten_token, key[1])
-            attempt.stop(LeaseLost("the leader has ended the lease"))
+            self._stop(key, LeaseLost("the leader has ended the lease"))
+            self.stopping.lost(key, self._clock())
+
+    def _stop(self, key: Key, cause: ControlFlow) -> None:
+        attempt = self._running[key]
+        why = "the run was cancelled" if isinstance(cause, Cancelled) else str(cause)
+        self.stopping.asked(key, attempt, why, self._clock())
+        attempt.stop(cause)
+
+    def find_stuck(self) -> None:
+        if self.stopping.find_stuck(self._clock(), is_connected=self.is_connected):
+            if self._lifetime is not None:
+                self._recycle(
+                    self._lifetime.stuck(self._worker.stuck_count(), self._identity.slots)
+                )
+            self._heartbeat_at_once()
 
     def _stop_overdue(self) -> None:
         now = self._clock()
         for lease, end in self.table.expired(now):
-            attempt = self._running.get(lease.key)
-            if attempt is None:
+            if lease.key not in self._running:
                 if self._withdraw(lease):
                     self._release(lease)
             elif end is End.TIMED_OUT:
-                attempt.stop(TimedOut("the attempt timed out"))
+                self._stop(lease.key, TimedOut("the attempt timed out"))
             else:
                 log.warning("%s: the lease with token %d was not renewed", *lease.key)
-                attempt.stop(LeaseLost("the lease was not renewed in time"))
+                self._stop(lease.key, LeaseLost("the lease was not renewed in time"))
+                self.stopping.lost(lease.key, now, unconfirmed_s=lease.duration)
         if self._worker.sharing is not None:
             self._release_crossed(now)
         while self._waiting and now - self._waiting[0][0].received > START_WITHIN:
@@ -901,8 +926,8 @@ class Session:
 
     def _stop_all(self) -> None:
         self._abort_time = self._clock() + ABORT_WITHIN
-        for attempt in list(self._running.values()):
-            attempt.stop(Draining("the worker is shutting down immediately"))
+        for key in list(self._running):
+            self._stop(key, Draining("the worker is shutting down immediately"))
         self.wake_up()
 
     # Clocks
@@ -913,6 +938,7 @@ class Session:
             self._notice_stall()
             self._stop_overdue()
             self._stop_drained()
+            self.find_stuck()
             left = self.table.next_check - self._clock()
             await asyncio.sleep(min(TICK, max(0.001, left)))
 
@@ -924,7 +950,8 @@ class Session:
             return True
         if self._abort_time is not None and self._clock() >= self._abort_time:
             return True
-        if self._drain_reason is None or self._running or self._waiting or self._unconfirmed:
+        is_working = len(self._running) > len(self.stopping.stuck)
+        if self._drain_reason is None or is_working or self._waiting or self._unconfirmed:
             return False
         if self._drained_since is None:
             self._drained_since = self._clock()

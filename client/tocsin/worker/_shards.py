@@ -96,6 +96,10 @@ class ShardSessions:
         """Whether any session has an unstarted run, or an unacknowledged report or checkpoint."""
         return any(session.pending() for session in self._all())
 
+    def is_stopping(self) -> bool:
+        """Whether a handler was asked to stop, and has neither ended nor become stuck."""
+        return any(len(each.stopping.attempts) > len(each.stopping.stuck) for each in self._all())
+
     def drain(self, reason: str, until: float | None = None) -> None:
         """Takes no more runs from any shard. Attempts that still run at `until` are stopped."""
         self._drain_reason = self._drain_reason or reason
@@ -167,6 +171,9 @@ class ShardSessions:
 
     def running_count(self) -> int:
         return sum(session.running_count for session in self._sessions.values())
+
+    def stuck_count(self) -> int:
+        return sum(len(session.stopping.stuck) for session in self._sessions.values())
 
     def is_drained(self) -> bool:
         """Whether all sessions are drained.
@@ -248,6 +255,7 @@ class ShardSessions:
                 self._active.discard(shard)
             task = self._tasks.get(shard)
             if task is None:
+                session.find_stuck()
                 if not session.running_count:
                     del self._sessions[shard]
             elif shard not in self._active and not task.cancelling():

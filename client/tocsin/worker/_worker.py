@@ -32,7 +32,7 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
-from tocsin.worker import _decorators, _logging, _process, _signals, _variables
+from tocsin.worker import _decorators, _exit, _logging, _process, _signals, _variables
 from tocsin.worker._application import Application
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
@@ -102,6 +102,8 @@ class Worker(Application):
         max_runs: Drain after starting this many attempts, at least 1.
         max_memory: Drain when an attempt ends and the process's resident memory is above this. A
             number of bytes or a size such as `"512MiB"`, at least 1 MiB.
+        max_stuck: Drain when this many slots, or all of them, are stuck: their handlers still run
+            10 seconds after the cluster gave up their attempts. At least 1.
         secrets_dir: The folder in which `Context.secret` reads `<namespace>/<name>`.
 
     Raises:
@@ -137,12 +139,14 @@ class Worker(Application):
         queue: str | None = None,
         job_defaults: Mapping[str, Any] | None = None,
         capture_printing: bool | None = None,
+        max_stuck: int | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
-        Lifetime(max_runs, max_memory)  # built only to validate the two limits
+        Lifetime(max_runs, max_memory, max_stuck)  # built only to validate the limits
+        self.max_stuck = max_stuck
         self.max_runs = max_runs
         self.max_memory = max_memory
         self.secrets_dir = secrets_dir
@@ -171,6 +175,7 @@ class Worker(Application):
         self._begun: LoopQueue[list[Attempt]] | None = None
         self._services: WorkerServices | None = None
         self._collector = Collector()
+        self._returned: threading.Event | None = None  # while `run` runs on the main thread
         self._clock = boottime
         self._environment = Environment()
 
@@ -342,6 +347,8 @@ class Worker(Application):
 
         After the first signal, it takes no more runs and waits for its attempts. A second signal
         stops them, and a third kills the process. Signals are handled only on the main thread.
+        There, if stuck handlers keep this call from returning or Python from exiting after a drain,
+        the process is ended.
 
         Log records of level INFO and above are printed to stderr if the program has no log handler
         for them. This method also has garbage collected after attempts end, and less often while
@@ -360,8 +367,15 @@ class Worker(Application):
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
         _logging.print_by_default()
-        with self._collector.running():
-            asyncio.run(self._run())
+        returned = threading.Event()
+        if threading.current_thread() is threading.main_thread():
+            self._returned = returned
+        try:
+            with self._collector.running():
+                asyncio.run(self._run())
+        finally:
+            self._returned = None
+            returned.set()
 
     async def serve(self, stop: asyncio.Event | None = None) -> None:
         """Runs the worker on the current event loop until it is drained. Handles no signals.
@@ -445,8 +459,8 @@ class Worker(Application):
             log.warning("%s", warning)
         hooks = self._hooks if self._hooks.before or self._hooks.after else None
         secrets, new_context = self._secrets(), _variables.snapshot()
-        is_limited = self.max_runs is not None or self.max_memory is not None
-        lifetime = Lifetime(self.max_runs, self.max_memory) if is_limited else None
+        limits = self.max_runs, self.max_memory, self.max_stuck
+        lifetime = Lifetime(*limits) if any(each is not None for each in limits) else None
         self._loop = asyncio.get_running_loop()
         self._environment = environment or Environment(clock=self._clock)
         clock = self._environment.clock
@@ -501,6 +515,9 @@ class Worker(Application):
         if threading.current_thread() is threading.main_thread():
             for number in signals:
                 loop.add_signal_handler(number, on_signal, number)
+                # An async handler may be blocking the loop, so also drain without it. The loop
+                # still learns of the signal, through its wakeup socket.
+                signal.signal(number, lambda got, _: self.drain(signal.Signals(got).name))
         await self.serve()
 
     async def _drain_on(self, stop: asyncio.Event) -> None:
@@ -526,6 +543,8 @@ class Worker(Application):
             asyncio.run(_quietly(session))
         except BaseException as caught:
             error = caught
+        if (returned := self._returned) is not None and session.stuck_count():
+            _exit.ensure_exit(returned, within=FLUSH_S, code=int(error is not None))
 
         def finish() -> None:
             if finished.done():

@@ -55,6 +55,9 @@ class Attempts(Protocol):
     def running(self) -> list[str]:
         """Names of the runs whose handlers are being executed, or are about to be."""
 
+    def is_stopping(self) -> bool:
+        """Whether a handler was asked to stop, and has neither ended nor become stuck."""
+
     def pending(self) -> bool:
         """Whether other work is in flight, such as a report of a result."""
 
@@ -369,6 +372,8 @@ class EmbeddedCluster:
         state = server.group.replica.state
         if state.leases or not server.group.leadership.serves:
             return None
+        if any(attempts.is_stopping() for attempts in self._attempts):
+            return None  # a worker is timing a handler that has outlasted its lease
         now_ms = self.wall_ms()
         end_ms = self._base_ms + int(self._advance.to_s * 1_000 + 1) if self._advance else now_ms
         return next_work_ms(server, now_ms) or end_ms

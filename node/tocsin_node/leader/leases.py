@@ -31,6 +31,7 @@ from dataclasses import dataclass, field
 
 from tocsin_node.clock import ClusterClock
 from tocsin_node.core.command import Complete, Expire, LeaseUsed, Release
+from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
@@ -76,6 +77,7 @@ class _Live:
     used_ms: int  # the time since the last renewal that was last proposed to the Raft log
     cancel_seen: bool = False
     ending: bool = False  # the lease's end may have been proposed, so renewals are refused
+    stopping: tuple[str, bytes] = ("", b"")  # see `note_stopping`
 
 
 @dataclass(slots=True)
@@ -314,6 +316,13 @@ class Leases(LeaderLoop):
             and not live.ending
         )
 
+    def note_stopping(
+        self, run: str, token: int, instance_id: str, message: str, details: bytes
+    ) -> None:
+        """Keeps the error that an attempt gets if its lease expires before its handler stops."""
+        if self.holds(run, token, instance_id):
+            self._live[run].stopping = message, details
+
     async def confirm(self) -> None:
         """Waits until a majority confirms, in a round begun after this call, that this node leads.
 
@@ -488,7 +497,7 @@ class Leases(LeaderLoop):
             return None
         live.ending = True
         if live.confirmed:
-            return Expire(name, live.token)
+            return for_schema(Expire(name, live.token, *live.stopping), self._replica.state.schema)
         lease = self._replica.state.runs[name].lease
         worker_id = "?" if lease is None else lease.worker_id
         why = f"worker {worker_id} did not acknowledge the assignment"

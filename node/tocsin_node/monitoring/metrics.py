@@ -47,7 +47,7 @@ class Load:
     """Worker capacity and backlog, which only the leader knows.
 
     Attributes:
-        slots, busy: totals over all connected workers.
+        slots, busy, stuck: totals over all connected workers.
         oldest_due_time_ms: the earliest due time of a ready, unassigned run; None if there is none.
     """
 
@@ -55,6 +55,7 @@ class Load:
     slots: int
     busy: int
     oldest_due_time_ms: int | None
+    stuck: int = 0
 
 
 class Metrics:
@@ -334,7 +335,8 @@ class Metrics:
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)
         self._slots.labels("busy").set(load.busy)
-        self._slots.labels("free").set(load.slots - load.busy)
+        self._slots.labels("free").set(load.slots - load.busy - load.stuck)
+        self._slots.labels("stuck").set(load.stuck)
         clock = self._replica.clock
         self._clock_known.set(clock.is_known)
         for node_id in engine.members.committed.removed:

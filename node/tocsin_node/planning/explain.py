@@ -410,7 +410,9 @@ def _attempt_steps(attempt: Attempt) -> Iterator[Step]:
     text = f"granted to worker {attempt.worker_id} as attempt {attempt.number}"
     yield Step("grant", text, token, attempt.start_time_ms, token)
     text = f"attempt {attempt.number} {_ATTEMPT_WORDS[attempt.outcome]}"
-    if attempt.error_kind:
+    if attempt.error_kind and attempt.outcome is AttemptOutcome.LEASE_EXPIRED:
+        text = f"attempt {attempt.number} was given up because its handler did not stop"
+    elif attempt.error_kind:
         text += f": {attempt.error_kind}"
     error = attempt.error_message
     yield Step("attempt", text, attempt.end_index, attempt.end_time_ms, token, error)

@@ -289,6 +289,18 @@ def queues(
     ] or [Finding("queues", "cluster", "every active queue has a worker")]
 
 
+def stuck_slots(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
+    for worker in workers:
+        if worker.stuck:
+            yield Finding(
+                "workers",
+                worker.worker_id,
+                f"{worker.stuck} of {worker.slots} slots are stuck in handlers that did not stop",
+                Level.WARNING,
+                "restart it; its log has their stacks, and --max-stuck makes it exit by itself",
+            )
+
+
 def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
     """Warns of the workers that `each_host` jobs leave out."""
     left_out: dict[str, list[str]] = {}

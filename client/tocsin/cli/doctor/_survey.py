@@ -102,6 +102,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
+        yield from _checks.stuck_slots(workers)
         try:
             stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
         except ApiError as error:

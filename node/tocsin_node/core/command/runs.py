@@ -53,10 +53,16 @@ class Release(Command, frozen=True, tag=12):
 
 
 class Expire(Command, frozen=True, tag=13):
-    """Ends a lease that the leader found to have expired."""
+    """Ends a lease that the leader found to have expired.
+
+    Attributes:
+        stuck_message, details: set if the worker reported that it could not stop the handler.
+    """
 
     run: str
     token: int
+    stuck_message: Annotated[str, Since(8)] = ""
+    details: Annotated[bytes, Since(8)] = b""
 
 
 class Lapse(Command, frozen=True, tag=14):

@@ -93,6 +93,7 @@ CHECKPOINT_BYTES_MAX = 16 * 1024
 # until none is left.
 HISTORY_STEP = 2_000
 DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
+STUCK = "stuck"  # the error kind of an expired attempt whose worker could not stop its handler
 LAPSED = "start deadline passed"
 
 
@@ -287,10 +288,13 @@ def expire(state: State, command: Expire) -> Result:
         return checks.no_run(command.run)
     if run.lease is None or run.lease.token != command.token:
         return checks.fenced(run)
-    return Applied(end_lease(state, run))
+    kind = STUCK if command.stuck_message else ""
+    return Applied(end_lease(state, run, command.stuck_message, kind=kind, details=command.details))
 
 
-def end_lease(state: State, run: Run, why: str = "") -> Run:
+def end_lease(
+    state: State, run: Run, why: str = "", *, kind: str = "", details: bytes = b""
+) -> Run:
     """Ends a lease without a report from its worker, and returns the updated run.
 
     The attempt is recorded as expired, and counts toward `max_attempts`.
@@ -300,7 +304,9 @@ def end_lease(state: State, run: Run, why: str = "") -> Run:
         AttemptOutcome.LEASE_EXPIRED,
         now_ms=state.time_ms,
         index=state.index,
+        error_kind=kind,
         error_message=why,
+        details=details,
     )
     ended = leases.after_failure(state, ended, index=state.index, retryable=True)
     settle(state, ended)

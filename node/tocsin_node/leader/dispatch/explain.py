@@ -13,6 +13,8 @@ from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.planning.causes import Causes, Sees
 
+ALL_STUCK = "stuck handlers take every slot of the workers"
+
 
 def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     """Explains from the replicated state why a run waits; "" if that does not show the reason."""
@@ -60,6 +62,8 @@ def unserved(queue: str, handler: str, features: Features, offering: Sequence[Se
         return f"all workers that offer handler {handler!r} on queue {queue!r} are draining"
     if all(session.draining or session.quiet for session in offering):
         return f"no worker that offers handler {handler!r} has sent a recent heartbeat"
+    if all(each.draining or each.quiet or each.stuck >= each.slots for each in offering):
+        return f"{ALL_STUCK} that offer handler {handler!r} on queue {queue!r}"
     return ""
 
 
@@ -79,7 +83,9 @@ def from_workers(
     taking = [session for session in _supporting(features, offering) if not session.draining]
     if not any(session.has_room() for session in taking):
         slots = sum(session.slots for session in taking)
-        return f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"
+        stuck = sum(session.stuck for session in taking)
+        why = f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"
+        return f"{why}, {stuck} with stuck handlers" if stuck else why
     if blocked:
         return "waits for another run that is being assigned to a worker"
     return "is being assigned to a worker"

@@ -85,6 +85,7 @@ class Session:
     draining: bool = False
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
     quiet: bool = False  # the worker's heartbeats are overdue, so it may be frozen
+    stuck: int = 0  # slots taken by handlers that have outlasted their leases
     credit: int = 0  # free slots as last reported by the worker; 0 until its first report
     granting: int = 0
     granting_bytes: int = 0
@@ -142,6 +143,7 @@ class WorkerInfo:
     sdk: str
     labels: Mapping[str, str]
     host: str = ""
+    stuck: int = 0
 
 
 Ranked = tuple[float, int, Session]  # the fraction of slots in use, `Session.turn`, and the session
@@ -379,6 +381,7 @@ class Sessions:
             session.sdk,
             session.labels,
             session.host,
+            session.stuck,
         )
 
     def lost(self) -> list[tuple[str, str, int]]:

@@ -11,7 +11,7 @@ import logging
 import math
 from typing import NamedTuple, Protocol
 
-from tocsin.v1 import worker_pb2
+from tocsin.v1 import run_pb2, worker_pb2
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
 from tocsin_node.raft.errors import RaftError
@@ -23,6 +23,9 @@ from tocsin_node.runtime.tasks import keep_running
 # More heartbeats then collect, and share the next round of confirming leadership.
 SESSIONS_PER_PAUSE_MS = 10
 PAUSE_MS_MAX = 40
+STOPPING_MAX = 32  # attempts that one heartbeat may describe
+MESSAGE_BYTES_MAX = 1024
+STACK_BYTES_MAX = 8 * 1024
 
 log = logging.getLogger(__name__)
 
@@ -67,6 +70,16 @@ class Heartbeats:
         for item, (run, _), kept in zip(items, named, renewed, strict=True):
             if kept and (item.progress or progress) and math.isfinite(item.progress):
                 progress[run] = min(max(item.progress, 0.0), 1.0)
+        for each in heartbeat.stopping:
+            message = each.message.encode()[:MESSAGE_BYTES_MAX].decode(errors="ignore")
+            stack = each.stack.encode()[-STACK_BYTES_MAX:].decode(errors="ignore")
+            self._leases.note_stopping(
+                each.lease.run,
+                each.lease.fencing_token,
+                instance_id,
+                message or "the handler did not stop",
+                run_pb2.AttemptDetails(traceback=stack).SerializeToString(),
+            )
         self._waiting.append(
             _Unanswered(sender, instance_id, heartbeat.seq, leases, named, renewed)
         )

@@ -170,6 +170,7 @@ def _proto_worker(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> 
         handlers=worker.handlers,
         slots=worker.slots,
         busy=worker.busy,
+        stuck=worker.stuck,
         draining=worker.draining,
         sdk=worker.sdk,
         labels=dict(worker.labels),

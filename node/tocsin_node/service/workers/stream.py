@@ -42,6 +42,7 @@ from tocsin_node.service.workers._drains import (
     drain_frame,
     reported_deadline_ms,
 )
+from tocsin_node.service.workers._heartbeats import STOPPING_MAX
 from tocsin_node.service.workers._hello import (
     HELD_MAX,
     SLOTS_MAX,
@@ -460,6 +461,9 @@ class SessionStream:
         kind = frame.WhichOneof("msg")
         if kind == "heartbeat":
             check_items(frame.heartbeat.items, "heartbeat.items", most=HELD_MAX)
+            if frame.heartbeat.stopping:
+                check_items(frame.heartbeat.stopping, "heartbeat.stopping", most=STOPPING_MAX)
+            session.stuck = min(max(frame.heartbeat.stuck, 0), session.slots)
             session.last_heartbeat_time_ms = self._service.replica.clock.now_ms()
             self._service.heartbeats.take(self, session.instance_id, frame.heartbeat)
         elif kind == "credit":

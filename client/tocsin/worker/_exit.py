@@ -1,0 +1,49 @@
+"""Ends the process of a drained worker if stuck handlers keep it from exiting.
+
+Handlers run on daemon threads, which Python abandons. But it waits for a thread or pool that a
+handler has started, and an async handler can block the event loop or ignore its cancellation.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import os
+import sys
+import threading
+import time
+
+log = logging.getLogger("tocsin.worker")
+
+EXIT_WITHIN = 5.0  # seconds for an orderly exit
+
+
+def ensure_exit(returned: threading.Event, *, within: float, code: int) -> None:
+    """Exits if `Worker.run` has not `returned` in time, or if Python later hangs at its exit.
+
+    A program that continues after `Worker.run` is not disturbed.
+    """
+    exiting, joined, overdue = threading.Event(), threading.Event(), threading.Event()
+    # Python calls the first before it waits for its threads, and the second afterwards.
+    threading._register_atexit(exiting.set)  # type: ignore[attr-defined]
+    atexit.register(joined.set)
+
+    def watch() -> None:
+        if returned.wait(within + EXIT_WITHIN):
+            exiting.wait()
+            if joined.wait(EXIT_WITHIN):
+                return
+        overdue.set()
+        time.sleep(1.0)
+        os._exit(code)
+
+    def flush() -> None:  # on its own thread, because a stuck handler may hold a stream's lock
+        overdue.wait()
+        log.warning("exiting without waiting for stuck handlers")
+        for stream in (sys.stdout, sys.stderr):
+            with contextlib.suppress(Exception):
+                stream.flush()
+
+    for target in (watch, flush):
+        threading.Thread(target=target, name="tocsin-exit", daemon=True).start()

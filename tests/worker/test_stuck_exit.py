@@ -1,0 +1,69 @@
+"""A worker's process exits after a drain, whatever its stuck handler blocks."""
+
+import asyncio
+import sys
+
+import pytest
+
+from tocsin.v1 import worker_pb2
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import asyncio, contextlib, socket
+from concurrent.futures import ThreadPoolExecutor
+from tocsin import Worker
+from tocsin.worker import _exit, _stuck, _worker
+
+_stuck.STUCK_AFTER = _exit.EXIT_WITHIN = _worker.FLUSH_S = 0.2
+reader, writer = socket.socketpair()
+worker = Worker()
+
+def thread(ctx):
+    print("started", flush=True)
+    reader.recv(1)
+
+def pool(ctx):
+    ThreadPoolExecutor().submit(thread, ctx).result()
+
+async def blocks_loop(ctx):
+    thread(ctx)
+
+async def ignores_cancellation(ctx):
+    print("started", flush=True)
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(3600)
+"""
+
+
+@pytest.mark.parametrize(
+    ("handler", "limited"),
+    [("thread", True), ("pool", True), ("blocks_loop", False), ("ignores_cancellation", False)],
+)
+async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, limited):
+    (tmp_path / "hangs.py").write_text(f"{PROGRAM}\nworker.add_handler('work', {handler})")
+    node, item = await kit.node(), kit.item("a/job/run", 1)
+    command = ["-m", "tocsin", "worker", "run", "hangs:worker", "-e", node.address]
+    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *command, *["--max-stuck=1"] * limited, cwd=tmp_path, **pipes
+    )
+    try:
+        async with asyncio.timeout(60):
+            stream = await node.accept()
+            await stream.frame("hello")
+            stream.welcome()
+            stream.assign(item)
+            assert await process.stdout.readline() == b"started\n"
+            stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[item.lease]))
+            if not limited:
+                await stream.until(lambda: any(each.stuck for each in stream.of_kind("heartbeat")))
+                process.terminate()
+            _, logged = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()
+    assert process.returncode == 0
+    assert f", in {handler}\n" in logged.decode()
