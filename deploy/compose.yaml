@@ -38,7 +38,7 @@ services:
     ports: ["127.0.0.1:7302:7102", "127.0.0.1:7304:7104"]
   worker:
     <<: *tocsin
-    command: worker shell --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
+    command: worker shell --max-stuck 1 --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
     # A folder, because a mounted file would not follow a replaced credential.
     volumes: ["./prod/worker:/etc/tocsin-worker:ro"]
     stop_grace_period: 1h
