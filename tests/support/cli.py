@@ -205,7 +205,7 @@ class FakeClient:
         self._note("create_job", job, validate_only=validate_only)
         return self._store(job, validate_only)
 
-    def apply_job(self, job: Job, *, validate_only: bool = False, related: object = ()) -> Applied:
+    def apply_job(self, job: Job, *, validate_only: bool = False, **options: Any) -> Applied:
         self._note("apply_job", job, validate_only=validate_only)
         if "BAD" in job.payload.decode():
             raise InvalidArgument("no such zone", reason="BAD_TIME_ZONE", field="job.schedules[0]")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
@@ -42,6 +43,7 @@ def validate_all(
     names: Set[str] = frozenset(),
     *,
     refused: tuple[type[ApiError], ...] = _INVALID,
+    keep_paused_times: bool = False,
 ) -> Iterator[Applied | ApiError]:
     """Yields what applying each document would do, or the cluster's error. Stores nothing.
 
@@ -54,7 +56,9 @@ def validate_all(
 
     def answer(document: Document) -> Applied | ApiError:
         try:
-            return _validated(client, document.job, names, related.of(document))
+            return _validated(
+                client, document.job, names, related.of(document), keep=keep_paused_times
+            )
         except refused as error:
             if error.reason == "UNAUTHENTICATED":
                 raise
@@ -71,14 +75,19 @@ def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
     return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
 
 
-def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]) -> Applied:
+def _validated(
+    client: Client, job: Job, names: Set[str], related: Sequence[Job], *, keep: bool
+) -> Applied:
     """Validates a job as if the other jobs in the files were already stored.
 
     Args:
         names: full names of all jobs in the files, which have no dependency cycle.
     """
+    validate = partial(
+        client.apply_job, validate_only=True, related=related, keep_paused_times=keep
+    )
     try:
-        return client.apply_job(job, validate_only=True, related=related)
+        return validate(job)
     except (FailedPrecondition, NotFound) as error:
         named = zip(job.after, comes_after(job), strict=False)
         after = tuple(each for each, name in named if name not in names)
@@ -90,19 +99,29 @@ def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]
     rest = replace(job, after=after, needs=needs, needs_timeout=timeout)
     if job.needs and job.overlap_policy is OverlapPolicy.DEFAULT:
         rest = replace(rest, overlap_policy=OverlapPolicy.QUEUE_ALL)
-    applied = client.apply_job(rest, validate_only=True, related=related)
+    applied = validate(rest)
     stored = replace(
         applied.job, after=job.after, needs=full_needs(job), needs_timeout=job.needs_timeout
     )
     return replace(applied, job=stored, changed=True)
 
 
-def store_all(client: Client, documents: Sequence[Document], advance: Advance) -> list[JobResult]:
+def store_all(
+    client: Client,
+    documents: Sequence[Document],
+    advance: Advance,
+    *,
+    keep_paused_times: bool = False,
+) -> list[JobResult]:
     """Stores the jobs in dependency order, and returns their results in the given order."""
     results: dict[str, JobResult] = {}
     for layer in layers(documents):
         for chunk in _chunks(layer):
-            answers = client.apply_jobs((document.job for document in chunk), check=False)
+            answers = client.apply_jobs(
+                (document.job for document in chunk),
+                check=False,
+                keep_paused_times=keep_paused_times,
+            )
             for document, result in zip(chunk, answers, strict=True):
                 results[document.name] = replace(result, name=document.name)
             advance(len(chunk))

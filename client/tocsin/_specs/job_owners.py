@@ -2,19 +2,55 @@
 
 from __future__ import annotations
 
-from tocsin.types import Job
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from tocsin.errors import FailedPrecondition
+from tocsin.types import Job, PauseCause
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
 
-# Stored with the job. It distinguishes a sync's pause from a person's, so it must not change.
-PAUSE_NOTE = "removed from the application's code; a later sync deletes it"
-# How the notes begin that the cluster gives to `start_paused` and `pause_after_failures`.
-_CLUSTER_NOTES = ("created paused", "paused automatically")
+# Nodes and clients before 0.5.0 have only the note, so `_older_messages` must know these.
+NOTES = {
+    PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
+    PauseCause.PRUNE: "removed from the job files; a later prune deletes it",
+}
 
 
 def is_paused_by_a_person(job: Job) -> bool:
     """Whether a sync or a prune must keep the job, although its source no longer defines it."""
-    return job.paused and not job.pause_note.startswith((PAUSE_NOTE, *_CLUSTER_NOTES))
+    return job.paused_by in (PauseCause.PERSON, PauseCause.UNKNOWN)
+
+
+def is_retired(job: Job, *causes: PauseCause) -> bool:
+    """Whether the job is paused only because a deploy removed it. Failures may also hold it."""
+    return job.paused_by in causes and not job.held
+
+
+def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
+    """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
+    if not is_paused_by_a_person(job):
+        try:
+            client.delete_job(job.name, etag=job.etag)
+        except FailedPrecondition as error:
+            if error.reason != "JOB_HAS_ACTIVE_RUNS":
+                raise
+        else:
+            return None
+    # Upstream jobs start runs even during a pause. The etag in `job` protects other changes.
+    if job.after:
+        client.apply_job(replace(job, after=()))
+    if job.paused:
+        return client.get_job(job.name)
+    return client.pause_job(job.name, NOTES[cause], paused_by=cause)
+
+
+def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
+    """Resumes a job that is defined again, unless a person has paused it since the plan."""
+    return client.resume_job(name) if is_retired(client.get_job(name), *causes) else None
 
 
 def kept_line(job: Job) -> str:
@@ -39,7 +75,7 @@ def edit_warnings(old: Job, new: Job) -> list[str]:
 def delete_warnings(job: Job) -> list[str]:
     """What the next deploy does to a deleted job, if an application still declared it."""
     app = job.labels.get(APP_LABEL)
-    if not app or job.pause_note.startswith(PAUSE_NOTE):
+    if not app or job.paused_by is PauseCause.SYNC:
         return []
     return [
         f"{job.name} belongs to the application {app}; its next deploy brings it back "

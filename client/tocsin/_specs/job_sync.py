@@ -15,7 +15,14 @@ from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
-from tocsin._specs.job_owners import APP_LABEL, PAUSE_NOTE, is_paused_by_a_person, kept_line
+from tocsin._specs.job_owners import (
+    APP_LABEL,
+    is_paused_by_a_person,
+    is_retired,
+    kept_line,
+    reinstate,
+    remove,
+)
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_upstream import resolved
@@ -33,11 +40,12 @@ from tocsin.errors import (
 from tocsin.params import today_zone
 from tocsin.schedule import At
 from tocsin.sync_report import SyncReport
-from tocsin.types import Applied, Job
+from tocsin.types import Applied, Job, PauseCause
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+_DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
 
 
@@ -51,6 +59,7 @@ def sync(
     dry_run: bool,
     allow_empty: bool,
     move_runs: bool = False,
+    keep_paused_times: bool = False,
 ) -> SyncReport:
     """See `Worker.sync`."""
     ambiguous: list[str] = []
@@ -68,7 +77,15 @@ def sync(
             f"the worker declares no jobs, so every job of {app} would be removed; import the "
             "modules that declare them, or pass --allow-empty (in Python, allow_empty=True)"
         )
-    answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
+    answers = list(
+        validate_all(
+            client,
+            documents,
+            lambda count: None,
+            refused=_REFUSED,
+            keep_paused_times=keep_paused_times,
+        )
+    )
     valid = [
         (document, answer)
         for document, answer in zip(documents, answers, strict=True)
@@ -88,13 +105,20 @@ def sync(
     changes = [
         change_of(client, document.job, answer) for document, answer in valid if _differs(answer)
     ]
-    resumed = [name for name, job in owned.items() if name in declared and _is_retired(job)]
+    resumed = [
+        name for name, job in owned.items() if name in declared and is_retired(job, *_DEPLOYS)
+    ]
     paused = {job.name: job.active_run_count for job in obsolete if job.active_run_count}
     kept = {job.name: job for job in obsolete if is_paused_by_a_person(job)}
     if not dry_run:
         for layer in layers(documents):
-            _store(client, [document for document in layer if document.name in changed], owned)
-        resumed = [name for name in resumed if _resume(client, name)]
+            _store(
+                client,
+                [document for document in layer if document.name in changed],
+                owned,
+                keep_paused_times=keep_paused_times,
+            )
+        resumed = [name for name in resumed if reinstate(client, name, *_DEPLOYS)]
         paused = _remove_all(client, obsolete)
     reviewed = (
         _with_code_warnings(each, answer)
@@ -164,10 +188,6 @@ def _differs(answer: Applied) -> bool:
     return answer.created or answer.changed
 
 
-def _is_retired(job: Job) -> bool:
-    return job.paused and job.pause_note == PAUSE_NOTE
-
-
 def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
     for each in declarations:
         job = each.document.job
@@ -210,11 +230,19 @@ def _needed(
             )
 
 
-def _store(client: Client, documents: Sequence[Document], owned: Mapping[str, Job]) -> None:
+def _store(
+    client: Client,
+    documents: Sequence[Document],
+    owned: Mapping[str, Job],
+    *,
+    keep_paused_times: bool,
+) -> None:
     for document in documents:
         try:
             if before := owned.get(document.name):
-                client.apply_job(replace(document.job, etag=before.etag))
+                client.apply_job(
+                    replace(document.job, etag=before.etag), keep_paused_times=keep_paused_times
+                )
             else:
                 client.create_job(document.job)
         except _REFUSED as error:
@@ -222,20 +250,12 @@ def _store(client: Client, documents: Sequence[Document], owned: Mapping[str, Jo
             raise SyncError([message], partial=True) from error
 
 
-def _resume(client: Client, name: str) -> bool:
-    """Resumes a job, unless a person has paused it since the plan."""
-    if not _is_retired(client.get_job(name)):
-        return False
-    client.resume_job(name)
-    return True
-
-
 def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
     """Returns the number of unfinished runs of each job that could not be deleted yet."""
     paused, errors = {}, []
     for job in obsolete:
         try:
-            if (remaining := _remove(client, job)) and (
+            if (remaining := remove(client, job, PauseCause.SYNC)) and (
                 remaining.active_run_count or not is_paused_by_a_person(job)
             ):
                 paused[job.name] = remaining.active_run_count
@@ -246,19 +266,3 @@ def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
     if errors:
         raise SyncError(errors, partial=True)
     return paused
-
-
-def _remove(client: Client, job: Job) -> Job | None:
-    """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
-    if not is_paused_by_a_person(job):
-        try:
-            client.delete_job(job.name, etag=job.etag)
-        except FailedPrecondition as error:
-            if error.reason != "JOB_HAS_ACTIVE_RUNS":
-                raise
-        else:
-            return None
-    # Upstream jobs start runs even during a pause. The etag in `job` protects other changes.
-    if job.after:
-        client.apply_job(replace(job, after=()))
-    return client.get_job(job.name) if job.paused else client.pause_job(job.name, PAUSE_NOTE)

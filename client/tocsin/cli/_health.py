@@ -23,8 +23,6 @@ NODE_TIMEOUT_S = 3.0
 CONNECTIONS_MAX = 32
 
 EXIT_DEGRADED = 8
-# The note that the leader puts on the queues of a paused restore.
-RESTORE_PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,6 @@ import click
 from tocsin.cli import _complete, _output
 from tocsin.cli._health import (
     EXIT_DEGRADED,
-    RESTORE_PAUSE_NOTE,
     Health,
     Node,
     ask_nodes,
@@ -26,7 +25,7 @@ from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import ApiError, NoLeader, Unavailable
-from tocsin.types import Backup, ClusterStatus, Member, NodeRole, QueueKind, Restored
+from tocsin.types import Backup, ClusterStatus, Member, NodeRole, PauseCause, QueueKind, Restored
 
 IN_FLIGHT_SHOWN = 10
 # The most log entries that a follower may lag and still be the source of a backup.
@@ -401,7 +400,7 @@ def _print_shards(settings: Settings) -> None:
 def _note_restore_pause(settings: Settings) -> None:
     with contextlib.suppress(ApiError), settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true", stale_ok=True)
-        if count := sum(each.pause_note.startswith(RESTORE_PAUSE_NOTE) for each in paused):
+        if count := sum(each.paused_by is PauseCause.RESTORE for each in paused):
             click.echo(f"{_counted(count, 'queue')} paused by the restore (tocsin cluster resume)")
 
 

@@ -12,9 +12,8 @@ import click
 
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output, _plan
-from tocsin.cli._health import RESTORE_PAUSE_NOTE
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.types import Queue, QueueKind, Run
+from tocsin.types import PauseCause, Queue, QueueKind, Run
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -59,7 +58,7 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
     """
     with settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true")
-        queues = [each for each in paused if each.pause_note.startswith(RESTORE_PAUSE_NOTE)]
+        queues = [each for each in paused if each.paused_by is PauseCause.RESTORE]
         waiting, complete = _waiting(client, queues) if queues else ([], True)
         steps = list(_steps(queues, waiting, complete=complete))
         warnings = list(_warnings(queues))
@@ -87,13 +86,8 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
 
 def _earlier_pause(queue: Queue) -> tuple[datetime, str] | None:
     """The end and note of the pause that the restore replaced, unless it is over."""
-    recorded = queue.pause_note.removeprefix(f"{RESTORE_PAUSE_NOTE}; was paused until ")
-    end, _, note = recorded.partition(": ")
-    try:
-        until = datetime.fromisoformat(end).astimezone(UTC)
-    except ValueError:
-        return None
-    return (until, note) if until > datetime.now(UTC) else None
+    until = queue.earlier_resume_time
+    return (until, queue.earlier_pause_note) if until and until > datetime.now(UTC) else None
 
 
 def _end_pause(client: Client, queue: Queue) -> str:

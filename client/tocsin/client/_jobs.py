@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from tocsin import _convert
+from tocsin._convert.common import to_enum
 from tocsin._convert.params import default_args, put_input, to_only
 from tocsin._items import items
 from tocsin._tracing import propagation
@@ -32,10 +33,11 @@ from tocsin.types import (
     JobAudit,
     JobResult,
     OccurrenceRange,
+    PauseCause,
     Preview,
     Trigger,
 )
-from tocsin.v1 import job_pb2
+from tocsin.v1 import job_pb2, queue_pb2
 
 log = logging.getLogger("tocsin.client")
 
@@ -87,6 +89,7 @@ class JobCalls(RunCalls):
         request_id: str | None = None,
         validate_only: bool = False,
         related: Sequence[Job] = (),
+        keep_paused_times: bool = False,
         **fields: Unpack[JobFields],
     ) -> Applied:
         """Creates a job or replaces its whole definition. An identical definition changes nothing.
@@ -100,6 +103,8 @@ class JobCalls(RunCalls):
             schedule: One schedule or several. Without one, the job runs only on demand.
             args: The handler's keyword arguments, which are stored as the JSON payload.
             related: Up to 32 jobs that you are about to store. They affect only `Job.warnings`.
+            keep_paused_times: If the job is paused, leave the times that have come due to its
+                resume, instead of skipping them. The schedules must then stay the same.
             fields: Other fields of `Job`, such as `queue` or `retry_policy`.
 
         Raises:
@@ -127,6 +132,7 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
             related=map(_convert.to_job, related),
+            keep_paused_times=keep_paused_times,
         )
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
@@ -141,6 +147,7 @@ class JobCalls(RunCalls):
         cron: str | None = None,
         args: Mapping[str, Any] | None = None,
         validate_only: bool = False,
+        keep_paused_times: bool = False,
         **fields: Unpack[JobFields],
     ) -> Applied:
         """Changes only the given fields of a job. Concurrent changes to other fields are kept.
@@ -149,6 +156,7 @@ class JobCalls(RunCalls):
             schedule: Replaces all schedules.
             cron: Replaces the expression of the job's only cron schedule, and keeps its time zone.
             args: Replaces the payload with these keyword arguments.
+            keep_paused_times: As for `apply_job`.
             fields: Other fields of `Job`.
 
         Raises:
@@ -184,7 +192,9 @@ class JobCalls(RunCalls):
             if "overlap_policy" not in changes:
                 wanted = with_overlap_for_needs(wanted)
             try:
-                applied = await self.apply_job(wanted, validate_only=validate_only)
+                applied = await self.apply_job(
+                    wanted, validate_only=validate_only, keep_paused_times=keep_paused_times
+                )
                 break
             except Conflict as error:
                 if error.reason != "ETAG_MISMATCH" or given.etag or not tries_left:
@@ -194,7 +204,12 @@ class JobCalls(RunCalls):
         return dataclasses.replace(applied, differences=differences)
 
     async def apply_jobs(
-        self, jobs: Iterable[Job], *, request_id: str | None = None, check: bool | None = None
+        self,
+        jobs: Iterable[Job],
+        *,
+        request_id: str | None = None,
+        check: bool | None = None,
+        keep_paused_times: bool = False,
     ) -> list[JobResult]:
         """Creates or replaces many jobs in batches, which is much faster than `apply_job`.
 
@@ -205,6 +220,7 @@ class JobCalls(RunCalls):
                 have the same jobs in the same order.
             check: If a job is rejected: True raises `SyncError` once the others are stored, None
                 logs a warning, and False does neither.
+            keep_paused_times: As for `apply_job`.
 
         Returns:
             One result per job, in order. A rejected job does not affect the others, and its
@@ -223,6 +239,7 @@ class JobCalls(RunCalls):
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
         try:
             for number, batch in enumerate(_batches(jobs)):
+                batch.keep_paused_times = keep_paused_times
                 await self._require_fields(batch)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))
@@ -344,6 +361,7 @@ class JobCalls(RunCalls):
         hold: bool = False,
         until: datetime | None = None,
         silent: bool = False,
+        paused_by: PauseCause | str = PauseCause.PERSON,
         request_id: str | None = None,
     ) -> Job:
         """Stops scheduling a job. Running attempts continue, and triggers still work.
@@ -354,6 +372,8 @@ class JobCalls(RunCalls):
             until: When the job resumes by itself, in the next 366 days.
             silent: Send no notifications about the job during the pause, and afterwards only the
                 problems that remain. Needs `until`.
+            paused_by: A tool that removes jobs passes SYNC or PRUNE. A deploy may then delete or
+                resume the job, and an existing pause stays as it is.
 
         Raises:
             NotFound: The job does not exist.
@@ -370,6 +390,7 @@ class JobCalls(RunCalls):
             hold=hold,
             resume_time=pause_end(until),
             silent=silent,
+            paused_by=to_enum(queue_pb2.PauseCause, PauseCause(paused_by)),
             request_id=request_id_or_new(request_id),
         )
         await self._require_fields(request)
@@ -380,6 +401,8 @@ class JobCalls(RunCalls):
         self, name: str, *, skip: bool = False, request_id: str | None = None
     ) -> Job:
         """Resumes a job. Its misfire policy decides what came due during the pause.
+
+        If an edit during the pause skipped times, `Job.warnings` names the repair that runs them.
 
         Args:
             skip: Skip what came due during the pause, and cancel the held runs.
@@ -785,6 +808,7 @@ def _batches(jobs: Iterable[Job]) -> Iterator[job_pb2.ApplyJobsRequest]:
 def _in_messages(batch: job_pb2.ApplyJobsRequest) -> job_pb2.ApplyJobsRequest:
     """The same request with a message for each job."""
     request, columns = job_pb2.ApplyJobsRequest(request_id=batch.request_id), batch.columns
+    request.keep_paused_times = batch.keep_paused_times
     definitions = list(columns.definitions)
     for name, place, payload in zip(columns.names, columns.places, columns.payloads, strict=True):
         message = request.jobs.add()

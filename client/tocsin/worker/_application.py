@@ -140,6 +140,7 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         move_runs: bool = False,
+        keep_paused_times: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
@@ -157,6 +158,8 @@ class Application:
             move_runs: Move waiting runs to their job's current queue and handler, as
                 `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
                 handler no worker serves.
+            keep_paused_times: When changing a paused job, leave the times that have come due to its
+                resume. Otherwise they are skipped, and a warning names the repair that runs them.
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
@@ -192,6 +195,7 @@ class Application:
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
+                keep_paused_times=keep_paused_times,
             )
         return replace(
             report,
@@ -211,6 +215,7 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         move_runs: bool = False,
+        keep_paused_times: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
         if isinstance(client, AsyncClient):
@@ -224,6 +229,7 @@ class Application:
             dry_run=dry_run,
             allow_empty=allow_empty,
             move_runs=move_runs,
+            keep_paused_times=keep_paused_times,
         )
 
     def _queue_warnings(self) -> Iterator[str]:

@@ -7,12 +7,13 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin_node.core.command import PauseGate, RequestKey
-from tocsin_node.core.model import ScopeKind, ScopeLimits, utc_text
+from tocsin_node.core.compat import for_schema
+from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits, utc_text
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 
-# The note on each queue that is paused after a restore. `tocsin cluster resume` resumes only the
-# queues whose note begins with this text.
+# The note on each queue that is paused after a restore. Clients before 0.5.0, and backups from
+# before schema 8, know that pause only by this text.
 PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 SCANNED_AT_ONCE = 2_000
 PAUSED_AT_ONCE = 200
@@ -39,15 +40,18 @@ async def pause_queues(replica: Replica) -> None:
 def pause_commands(state: State, queues: Iterable[str]) -> Iterator[PauseGate]:
     for name in sorted(queues):
         if note := _note(state.gates.get((ScopeKind.QUEUE, name))):
-            yield PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, note)
+            pause = PauseGate(
+                RequestKey("", b""), ScopeKind.QUEUE, name, True, note, cause=PauseCause.RESTORE
+            )
+            yield for_schema(pause, state.schema)
 
 
 def _note(gate: ScopeLimits | None) -> str:
     """Returns the note with which to pause a queue, or "" if it is already paused indefinitely.
 
     An existing pause with an end time is replaced, because otherwise the queue would resume before
-    an operator has reviewed the restore. The new note then contains the old end time and note, from
-    which `tocsin cluster resume` restores the old pause.
+    an operator has reviewed the restore. `tocsin cluster resume` restores the old pause, whose end
+    and note the new note shows.
     """
     if gate is None or not gate.paused:
         return PAUSE_NOTE

@@ -118,8 +118,9 @@ class Watchdog(LeaderLoop):
             [RaiseAlert(job.name, job.uid) for job in late], reserved=True
         )
         for job, result in zip(late, results, strict=True):
-            if not isinstance(result, Rejected):
+            if isinstance(result, Rejected):
+                if result.reason is Reason.NOT_DUE:
+                    await asyncio.sleep(NOT_DUE_MS / 1_000)
+            elif job.name in state.alerts.raised:
                 within_s = job.template.must_succeed_within_ms / 1_000
                 log.warning("alert: job %s has not succeeded within %g s", job.name, within_s)
-            elif result.reason is Reason.NOT_DUE:
-                await asyncio.sleep(NOT_DUE_MS / 1_000)

@@ -11,7 +11,7 @@ from itertools import islice
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
-from tocsin_node.planning.causes import Blockage, Causes, Sees
+from tocsin_node.planning.causes import Blockage, Causes, RepairPeriod, Sees
 from tocsin_node.planning.needs import Why
 
 WAITING_MAX = 100  # waiting runs of one job that are examined
@@ -35,6 +35,8 @@ class Blocked:
     failed_run: str = ""
     runs: tuple[str, ...] = ()  # the blocked job's own waiting runs
     since_ms: int | None = None
+    repair: RepairPeriod | None = None
+    fixes_subject: bool = False  # `fix` acts on the subject, and not on a waiting run
 
 
 class BlockedJobs:
@@ -86,8 +88,17 @@ class BlockedJobs:
         first, last = (pick(blockages, key=lambda each: each.gap.time_ms) for pick in (min, max))
         if not first.is_named:
             return Blocked(Kind.NEEDS_UNMET)
-        message, fix = causes.judge.describe(first.gap), causes.fix(first, causes.last_ms(last))
-        return Blocked(Kind.NEEDS_UNMET, first.gap.job, message, fix, first.run)
+        last_ms = causes.last_ms(last)
+        repair = causes.repair(first, last_ms)
+        return Blocked(
+            Kind.NEEDS_UNMET,
+            first.gap.job,
+            causes.judge.describe(first.gap),
+            causes.fix(first, last_ms),
+            first.run,
+            repair=repair,
+            fixes_subject=repair is not None or first.gap.why is Why.PAUSED,
+        )
 
     def _of_after(self, spec: JobSpec) -> Iterator[Blocked]:
         for key in after_jobs(spec).items():

@@ -35,6 +35,15 @@ class Blockage:
 
 
 @dataclass(frozen=True, slots=True)
+class RepairPeriod:
+    """The nominal times whose repair removes a cause. Both ends are inclusive."""
+
+    from_ms: int
+    to_ms: int
+    has_failed: bool  # the first one failed, and was not just cancelled, skipped or missed
+
+
+@dataclass(frozen=True, slots=True)
 class _Link:
     """One step from a run towards its root cause."""
 
@@ -124,6 +133,13 @@ class Causes:
         gaps = chain.from_iterable(each.gaps for each in self.judge.of_run(blockage.waiter))
         others = (gap for gap in gaps if gap.job == root.job and gap.why in _REPAIRED)
         return max(gap.last_ms or gap.time_ms for gap in chain([root], others))
+
+    def repair(self, blockage: Blockage, last_ms: int) -> RepairPeriod | None:
+        """The period that `fix` repairs; None if it is another command."""
+        gap = blockage.gap
+        if gap.why not in _REPAIRED:
+            return None
+        return RepairPeriod(gap.time_ms, last_ms, gap.why is Why.FAILED)
 
     def fix(self, blockage: Blockage, last_ms: int = 0) -> str:
         """The command that removes a cause; "" if the reader cannot know it.

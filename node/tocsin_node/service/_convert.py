@@ -8,7 +8,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin._display import excerpt
 from tocsin.params import text_of
-from tocsin.v1 import calendar_pb2, job_pb2, run_pb2, worker_pb2
+from tocsin.v1 import calendar_pb2, job_pb2, queue_pb2, run_pb2, worker_pb2
 from tocsin_node.admission.enums import to_proto
 from tocsin_node.admission.params import values_of
 from tocsin_node.core.job_traits import same_execution
@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
     OnExcluded,
     Outcome,
     Overlap,
+    PauseCause,
     Period,
     Range,
     Run,
@@ -47,6 +48,7 @@ from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import pause_causes
 from tocsin_node.service._exclusions import note_of
 
 PERMILLE = 1_000
@@ -58,6 +60,7 @@ CONDITION = to_proto(Condition, job_pb2.AfterCondition)
 DST_GAP = to_proto(("skip", "next", "shift"), job_pb2.DstGap) | {"auto": 0}
 DST_FOLD = to_proto(("first", "second", "both"), job_pb2.DstFold) | {"auto": 0}
 OUTCOME = to_proto(Outcome, job_pb2.OccurrenceOutcome)
+PAUSE_CAUSE = {each: getattr(queue_pb2, f"PAUSE_CAUSE_{each}") for each in PauseCause}
 RUN_STATE = to_proto(RunState, run_pb2.RunState)
 CAUSE = to_proto(Cause, run_pb2.RunCause)
 EVENT = to_proto(EventKind, run_pb2.EventKind)
@@ -93,7 +96,10 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         proto.held = pause.hold_index > 0
         put_time(proto.resume_time, pause.until_ms or None)
         proto.silent = silence.is_silent(state, stored.name)
-    if not stored.paused:
+        put_skipped(proto, pause.skipped_ms)
+    if stored.paused:
+        proto.paused_by = PAUSE_CAUSE[pause_causes.of_job(state, stored)]
+    else:
         put_time(proto.next_fire_time, stored.next_time_ms)
     put_time(proto.create_time, stored.create_time_ms)
     put_time(proto.update_time, stored.update_time_ms)
@@ -130,6 +136,12 @@ def _plan_alert(proto: job_pb2.Job, failure: PlanFailure) -> None:
     else:
         put_time(proto.alert.raise_time, failure.time_ms)
         proto.alert.message = failure.message
+
+
+def put_skipped(proto: job_pb2.Job, skipped_ms: tuple[int, int] | None) -> None:
+    if skipped_ms is not None:
+        put_time(proto.skipped_from_time, skipped_ms[0])
+        put_time(proto.skipped_to_time, skipped_ms[1])
 
 
 def _watch(proto: job_pb2.Job, stored: Job, watch: AlertState) -> None:

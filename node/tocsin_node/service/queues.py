@@ -19,11 +19,20 @@ from tocsin_node import admission
 from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
 from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
-from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, namespace_of
+from tocsin_node.core import schemas
+from tocsin_node.core.model import (
+    DAY_MS,
+    SECOND_MS,
+    PauseCause,
+    ScopeKind,
+    ScopeLimits,
+    namespace_of,
+)
 from tocsin_node.core.rules.sharding import anchors
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
+from tocsin_node.planning import pause_causes
 from tocsin_node.replica import Replica
-from tocsin_node.service import status
+from tocsin_node.service import _convert, status
 from tocsin_node.service._filters import queue_filter
 from tocsin_node.service._pages import SORTED_AT_ONCE, Page, Slices, decode_token, encode_token
 from tocsin_node.service.access.caller import Caller, Role
@@ -129,7 +138,8 @@ class QueueService(ServiceBase):
         faults.refuse_if_any()
         if until_ms and self._repeated(key) is None:
             check_pause_end(until_ms, self._replica.clock.now_ms())
-        command = commands.PauseGate(key, kind, name, True, note, until_ms, request.silent)
+        cause = PauseCause.PERSON if self._replica.state.schema >= schemas.PAUSE_CAUSES else None
+        command = commands.PauseGate(key, kind, name, True, note, until_ms, request.silent, cause)
         await self._execute(command, context)
         return queue_pb2.PauseQueueResponse(queue=await self._confirmed(kind, name, context))
 
@@ -365,6 +375,11 @@ def _queue(kind: ScopeKind, name: str, gate: ScopeLimits | None) -> queue_pb2.Qu
     proto.etag = gate.version
     proto.max_concurrent_runs = gate.max_held
     proto.paused, proto.pause_note = gate.paused, gate.note
+    gate = pause_causes.with_cause(gate)
+    if gate.cause is not None:
+        proto.paused_by = _convert.PAUSE_CAUSE[gate.cause]
+        proto.earlier_pause_note = gate.earlier_note
+        _convert.put_time(proto.earlier_resume_time, gate.earlier_until_ms or None)
     if gate.until_ms:
         proto.resume_time.FromMilliseconds(gate.until_ms)
         proto.silent = gate.silent_until_ms == gate.until_ms

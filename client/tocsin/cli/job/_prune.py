@@ -1,21 +1,65 @@
-"""`tocsin job apply --prune`: deletes the jobs in a scope that the files do not define."""
+"""`--prune` of `tocsin job apply` and `diff`: removes the jobs that the files do not define.
+
+A job with unfinished runs is paused instead. A later prune deletes it, and an apply that defines it
+again resumes it.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
 
 from tocsin._specs.job_documents import Document, comes_after
-from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
-from tocsin.cli import _output, _plan
-from tocsin.cli._files import BadInput
+from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin.cli import _complete, _output, _plan
+from tocsin.cli._files import BadInput, list_files
+from tocsin.cli._options import labels_callback
 from tocsin.cli._progress import Progress
 from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
-from tocsin.types import Job, JobResult
+from tocsin.types import Applied, Job, JobResult, PauseCause
 
 if TYPE_CHECKING:
     from tocsin.client import Client
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+def scope_options(function: Function) -> Function:
+    namespace = click.option(
+        "--namespace",
+        default="",
+        metavar="NAME",
+        shell_complete=_complete.namespaces,
+        help="Prune only in this namespace.",
+    )
+    labels = click.option(
+        "--label",
+        "labels",
+        multiple=True,
+        callback=labels_callback,
+        metavar="KEY=VALUE",
+        help="Prune only jobs with this label.  [repeatable]",
+    )
+    return namespace(labels(function))
+
+
+def checked_files(
+    paths: Sequence[str], *, recursive: bool, prune: bool, has_scope: bool
+) -> Sequence[str]:
+    """Lists the job files. Raises a usage error if a prune could remove more than is meant."""
+    if prune and not has_scope:
+        raise click.UsageError("--prune needs --namespace or --label")
+    if has_scope and not prune:
+        raise click.UsageError("--namespace and --label need --prune")
+    listing = list_files(paths, recursive=recursive)
+    if prune and listing.skipped:
+        raise click.UsageError(
+            "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
+        )
+    return listing.files
 
 
 def plan(
@@ -54,20 +98,36 @@ def confirm(obsolete: Sequence[Job], results: Sequence[JobResult], *, yes: bool)
         for result in results
         if result.created or result.changed
     ]
-    _plan.review([*steps, *(f"delete {job.name}" for job in obsolete)], yes=yes, required=True)
+    _plan.review(
+        [*steps, *(f"delete {job.name}{caveat(job)}" for job in obsolete)], yes=yes, required=True
+    )
 
 
-def delete(client: Client, obsolete: Sequence[Job], *, dry_run: bool) -> list[JobResult]:
-    """Deletes each job, unless it has unfinished runs or has changed since the plan."""
-    results = []
+def caveat(job: Job) -> str:
+    return " (only paused while it has unfinished runs)" if job.active_run_count else ""
+
+
+def remove_all(
+    client: Client, obsolete: Sequence[Job], *, dry_run: bool
+) -> tuple[list[JobResult], dict[str, str]]:
+    """Removes each job that has not changed since the plan.
+
+    Returns the results, and "delete" or "pause" by the name of each job that was not refused.
+    """
+    results, verbs = [], {}
     progress = Progress("pruned", len(obsolete))
     for job in obsolete:
         reason = message = ""
         try:
-            if not dry_run:
-                client.delete_job(job.name, etag=job.etag)
+            remains = job.active_run_count if dry_run else remove(client, job, PauseCause.PRUNE)
+            verbs[job.name] = "pause" if remains else "delete"
+            if remains:
+                _output.note(
+                    f"warning: {job.name} has unfinished runs; a prune deletes it once they have "
+                    f"ended, or run: tocsin job delete {job.name} --cancel-running"
+                )
         except NotFound:
-            pass  # Someone else deleted it.
+            verbs[job.name] = "delete"  # Someone else deleted it.
         except (Conflict, FailedPrecondition, NotAllowed) as error:
             reason, message = error.reason or "REFUSED", str(error)
             _output.note(f"error: {job.name} was not deleted: {message}")
@@ -77,4 +137,27 @@ def delete(client: Client, obsolete: Sequence[Job], *, dry_run: bool) -> list[Jo
             )
         )
         progress.advance()
-    return results
+    return results, verbs
+
+
+def is_pruned(job: Job) -> bool:
+    return is_retired(job, PauseCause.PRUNE)
+
+
+def returning(client: Client, answers: Iterable[Applied]) -> list[str]:
+    """The names of the validated jobs that an earlier prune has paused."""
+    stored = [each for each in answers if not each.created]
+    jobs = [each.job for each in stored if not each.changed]
+    # The answer for a changed job has only its new definition.
+    changed = {each.job.name for each in stored if each.changed}
+    for namespace in sorted({name.partition("/")[0] for name in changed}):
+        jobs += (job for job in client.list_jobs(namespace, "paused=true") if job.name in changed)
+    return [job.name for job in jobs if is_pruned(job)]
+
+
+def resume(client: Client, names: Iterable[str], *, dry_run: bool) -> Iterator[str]:
+    """Resumes jobs that are defined again, and yields their names."""
+    for name in names:
+        with contextlib.suppress(NotFound):
+            if dry_run or reinstate(client, name, PauseCause.PRUNE):
+                yield name

@@ -44,10 +44,13 @@ from tocsin.types import (
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @_stranded.move_option
+@_stranded.keep_option
 @global_options
 @pass_settings
 @usage_errors()
-def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any) -> None:
+def create(
+    settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times: bool, **options: Any
+) -> None:
     """Create a job that runs a command, an HTTP request or a handler.
 
     A job without a schedule runs only when triggered. --update replaces the whole definition, so
@@ -64,6 +67,8 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
     """
     if move_runs and not options["update"]:
         raise click.UsageError("--move-runs needs --update")
+    if keep_paused_times and not options["update"]:
+        raise click.UsageError("--keep-paused-times needs --update")
     definition = build_job(name, options)
     dry_run: bool = options["dry_run"]
     if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
@@ -75,7 +80,9 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         definition = Upstreams(client, _warn).of_job(definition)
         old = stored_job(client, name) if options["update"] else None
         if options["update"]:
-            applied = client.apply_job(definition, validate_only=dry_run)
+            applied = client.apply_job(
+                definition, validate_only=dry_run, keep_paused_times=keep_paused_times
+            )
             stored = applied.job
             for warning in edit_warnings(old, stored) if old and applied.changed else ():
                 _warn(warning)

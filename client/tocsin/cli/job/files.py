@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -40,7 +40,7 @@ from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin.cli import _complete, _denials, _output, _stranded
-from tocsin.cli._files import BadInput, list_files, read_text, recursive_option, warn
+from tocsin.cli._files import BadInput, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -48,7 +48,6 @@ from tocsin.cli._options import (
     cluster_options,
     filter_option,
     global_options,
-    labels_callback,
     pass_settings,
 )
 from tocsin.cli._progress import Progress
@@ -89,22 +88,9 @@ def files_option(function: Function) -> Function:
     is_flag=True,
     help="Delete jobs that are not in the files. Needs --namespace or --label.",
 )
-@click.option(
-    "--namespace",
-    default="",
-    metavar="NAME",
-    shell_complete=_complete.namespaces,
-    help="Prune only in this namespace.",
-)
-@click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    callback=labels_callback,
-    metavar="KEY=VALUE",
-    help="Prune only jobs with this label.  [repeatable]",
-)
+@_prune.scope_options
 @_stranded.move_option
+@_stranded.keep_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
@@ -122,6 +108,7 @@ def apply(
     labels: Mapping[str, str],
     yes: bool,
     move_runs: bool,
+    keep_paused_times: bool,
 ) -> None:
     """Create or update jobs from YAML or JSON files. Only --prune affects other jobs.
 
@@ -129,6 +116,9 @@ def apply(
     and it can list several schedules. Omitted keys return to their defaults. All documents are
     validated first: if one is invalid, nothing is stored. Jobs are stored in dependency order,
     regardless of their order in the files.
+
+    --prune pauses a job that has unfinished runs, and a later prune deletes it. Applying that job
+    again resumes it.
 
     \b
     Examples:
@@ -138,23 +128,21 @@ def apply(
       printf 'job: hello\\nevery: 5s\\ncommand: echo hi\\n' | tocsin job apply -f -
     """
     namespace = namespace.removesuffix("/")
-    if prune and not (namespace or labels):
-        raise click.UsageError("--prune needs --namespace or --label")
-    if (namespace or labels) and not prune:
-        raise click.UsageError("--namespace and --label need --prune")
-    listing = list_files(paths, recursive=recursive)
-    if prune and listing.skipped:
-        raise click.UsageError(
-            "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
-        )
-    documents = read_jobs(settings, listing.files).good
+    files = _prune.checked_files(
+        paths, recursive=recursive, prune=prune, has_scope=bool(namespace or labels)
+    )
+    documents = read_jobs(settings, files).good
     began = datetime.now(UTC)
     pruned: list[JobResult] = []
+    verbs: dict[str, str] = {}  # for the jobs that are deleted, paused or resumed
     with settings.client() as client:
         results, edits = [], []
-        for document, answer in zip(documents, _validated(client, documents), strict=True):
+        answers = _validated(client, documents, keep=keep_paused_times)
+        for document, answer in zip(documents, answers, strict=True):
             results.append(result_of(document, answer))
-            if isinstance(answer, Applied) and (is_edit(answer) or answer.job.warnings):
+            if isinstance(answer, Applied) and (
+                is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job)
+            ):
                 edits.append(answer)
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
@@ -164,18 +152,20 @@ def apply(
         if not tried_only:
             if obsolete:
                 _prune.confirm(obsolete, results, yes=yes)
-            results = store_all(client, documents, Progress("stored", len(documents)).advance)
+            advance = Progress("stored", len(documents)).advance
+            results = store_all(client, documents, advance, keep_paused_times=keep_paused_times)
         if all(result.ok for result in results):
-            pruned = _prune.delete(client, obsolete, dry_run=dry_run)
+            pruned, verbs = _prune.remove_all(client, obsolete, dry_run=dry_run)
         if dry_run or not tried_only:
             pairs = zip(documents, results, strict=True)
             note_schedules(client, (document.job for document, result in pairs if result.changed))
             accepted = {result.name for result in results if result.ok}
             edits = [each for each in edits if each.job.name in accepted]
+            resumed = _prune.resume(client, _prune.returning(client, edits), dry_run=dry_run)
+            verbs |= dict.fromkeys(resumed, "resume")
             _stranded.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
             for warning in replaced:
                 _output.note(warning)
-    deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
         for document, result in zip(documents, results, strict=True)
@@ -186,7 +176,7 @@ def apply(
         results + pruned if dry_run or not tried_only else [result for _, result in refused],
         [
             _output.Column("JOB", lambda result: result.name),
-            _output.Column("RESULT", lambda result: _shown_result(result, dry_run, deleted)),
+            _output.Column("RESULT", lambda result: _shown_result(result, dry_run, verbs)),
         ],
         to_json=lambda result: {
             "name": result.name,
@@ -194,7 +184,7 @@ def apply(
             "changed": result.changed,
             "reason": result.reason,
             "message": result.message,
-            **({"deleted": result.name in deleted} if prune else {}),
+            **_verbs_json(verbs.get(result.name), prune=prune),
         },
         name=lambda result: result.name,
         empty="no jobs",
@@ -206,17 +196,33 @@ def apply(
         note_past((document for document, result in pairs if result.created), began)
     if refused and tried_only and not dry_run:
         _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
-    if refused or len(deleted) < len(pruned):
+    if refused or not all(result.ok for result in pruned):
         ctx.exit(1)
 
 
 @click.command(short_help="Show how files differ from the stored jobs.")
 @files_option
+@click.option(
+    "--prune",
+    is_flag=True,
+    help="Also show the jobs that a prune would remove. Needs --namespace or --label.",
+)
+@_prune.scope_options
+@_stranded.keep_option
 @global_options
 @pass_settings
 @click.pass_context
 def diff(
-    ctx: click.Context, settings: Settings, /, *, paths: Sequence[str], recursive: bool
+    ctx: click.Context,
+    settings: Settings,
+    /,
+    *,
+    paths: Sequence[str],
+    recursive: bool,
+    prune: bool,
+    namespace: str,
+    labels: Mapping[str, str],
+    keep_paused_times: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
 
@@ -226,28 +232,43 @@ def diff(
     \b
     Examples:
       tocsin job diff -f jobs.yaml
+      tocsin job diff -f jobs/ --prune --namespace billing
       tocsin job diff -f jobs/ || tocsin job apply -f jobs/
     """
-    read = read_jobs(settings, list_files(paths, recursive=recursive).files)
+    namespace = namespace.removesuffix("/")
+    files = _prune.checked_files(
+        paths, recursive=recursive, prune=prune, has_scope=bool(namespace or labels)
+    )
+    read = read_jobs(settings, files)
     with settings.client() as client:
-        answers = list(_validated(client, read.good))
+        answers = list(_validated(client, read.good, keep=keep_paused_times))
         if faults := refusals(read.good, answers):
             raise BadInput(BadDocuments(faults).format_message())
+        edits = [each for each in answers if isinstance(each, Applied)]
+        verbs = dict.fromkeys(_prune.returning(client, edits), "resume")
         changes = [
             change_of(client, document.job, answer)
-            for document, answer in zip(read.good, answers, strict=True)
-            if isinstance(answer, Applied) and (answer.changed or answer.created)
+            for document, answer in zip(read.good, edits, strict=True)
+            if answer.changed or answer.created or answer.job.name in verbs
         ]
-        edits = [each for each in answers if isinstance(each, Applied)]
+        lines = [line for change in changes for line in _lines(change, verbs)]
+        obsolete = _prune.plan(client, read.good, namespace, labels) if prune else []
+        for job in obsolete:
+            verbs[job.name] = "pause" if job.active_run_count else "delete"
+            changes.append(Change(job.name, False, {}, {}, ((), ())))
+            lines.append(f"- {job.name}{_prune.caveat(job)}")
+        conflicts = _cron_job_conflicts(client, read.good, obsolete)
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
-        for warning in _replaced_by_imports(client, edits) + _cron_job_conflicts(client, read.good):
+        for warning in _replaced_by_imports(client, edits) + conflicts:
             _output.note(warning)
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
             changes,
             [],
-            to_json=_change_json,
+            to_json=lambda each: (
+                _change_json(each) | _verbs_json(verbs.get(each.name), prune=prune)
+            ),
             name=lambda change: change.name,
             empty="no changes",
         )
@@ -255,9 +276,8 @@ def diff(
         for change in changes:
             click.echo(change.name)
     else:
-        for change in changes:
-            for line in change.lines():
-                click.echo(_output.safe(line))
+        for line in lines:
+            click.echo(_output.safe(line))
         if not changes:
             _output.note("no changes")
     created = {change.name for change in changes if change.created}
@@ -357,16 +377,24 @@ def _defaults(client: Client, job: Job) -> Job | None:
 
 
 def _answers(
-    client: Client, documents: Sequence[Document], names: Set[str] = frozenset()
+    client: Client,
+    documents: Sequence[Document],
+    names: Set[str] = frozenset(),
+    *,
+    keep: bool = False,
 ) -> Iterator[Applied | ApiError]:
     advance = Progress("validated", len(documents)).advance
-    return validate_all(client, documents, advance, names, refused=INVALID_OR_DENIED)
+    return validate_all(
+        client, documents, advance, names, refused=INVALID_OR_DENIED, keep_paused_times=keep
+    )
 
 
-def _validated(client: Client, documents: Sequence[Document]) -> Iterator[Applied | ApiError]:
+def _validated(
+    client: Client, documents: Sequence[Document], *, keep: bool
+) -> Iterator[Applied | ApiError]:
     """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
     refused = []
-    for document, answer in zip(documents, _answers(client, documents), strict=True):
+    for document, answer in zip(documents, _answers(client, documents, keep=keep), strict=True):
         if isinstance(answer, ApiError):
             refused.append((str(refusals([document], [answer])[0]), answer))
         yield answer
@@ -465,12 +493,22 @@ def _owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
     return [f"warning: {warning}" for warning in warnings]
 
 
-def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
+def _lines(change: Change, resumed: Container[str]) -> Iterator[str]:
+    yield from change.lines()
+    if change.name in resumed:
+        yield "  (it resumes, because only a prune paused it)"
+
+
+def _verbs_json(verb: str | None, *, prune: bool) -> dict[str, bool]:
+    found = {"deleted": verb == "delete", "paused": verb == "pause"} if prune else {}
+    return found | {"resumed": True} if verb == "resume" else found
+
+
+def _shown_result(result: JobResult, dry_run: bool, verbs: Mapping[str, str]) -> str:
     if not result.ok:
         return f"refused: {result.reason}"
     verb = "create" if result.created else "update" if result.changed else ""
-    if result.name in deleted:
-        verb = "delete"
+    verb = verbs.get(result.name, verb)
     if not verb:
         return "no change"
     return f"would {verb}" if dry_run else f"{verb}d"

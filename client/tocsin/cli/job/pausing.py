@@ -72,7 +72,7 @@ def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
     """Resume jobs, in the order given, stopping at the first error.
 
     Held runs start, and the misfire policy applies to the occurrences that came due during the
-    pause.
+    pause. If an edit has skipped some, the command names the repair that runs them.
 
     \b
     Examples:
@@ -83,7 +83,8 @@ def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
 
         def change(name: str) -> tuple[Job, list[str]]:
             before = client.get_job(name)
-            return client.resume_job(name, skip=skip), list(_after_resume(before, skip=skip))
+            job = client.resume_job(name, skip=skip)
+            return job, [*_after_resume(before, skip=skip), *job.warnings]
 
         _change_each(settings, names, "resumed", change)
 

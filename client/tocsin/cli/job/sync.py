@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
 @click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
 @_stranded.move_option
+@_stranded.keep_option
 @global_options
 @pass_settings
 def sync(
@@ -38,6 +39,7 @@ def sync(
     no_prune: bool,
     allow_empty: bool,
     move_runs: bool,
+    keep_paused_times: bool,
 ) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
@@ -63,6 +65,7 @@ def sync(
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
+                keep_paused_times=keep_paused_times,
             )
         except SyncError as error:
             for refusal in error.refusals:

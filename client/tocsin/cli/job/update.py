@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
 )
 @_stranded.move_option
+@_stranded.keep_option
 @click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
 @global_options
 @pass_settings
@@ -56,6 +57,7 @@ def update(
     unset: Sequence[str],
     dry_run: bool,
     move_runs: bool,
+    keep_paused_times: bool,
     **options: Any,
 ) -> None:
     """Change only the given settings of a job, and show the difference.
@@ -80,6 +82,7 @@ def update(
             upstreams.of_job(patch.apply(old)),
             dry_run=dry_run,
             move=move_runs,
+            keep=keep_paused_times,
         )
     for warning in (*interval_warnings(options), *option_warnings(options["params"])):
         _output.note(f"warning: {warning}")
@@ -88,9 +91,10 @@ def update(
 @click.command(short_help="Edit a job in your editor.")
 @click.argument("name", shell_complete=_complete.jobs)
 @_stranded.move_option
+@_stranded.keep_option
 @global_options
 @pass_settings
-def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
+def edit(settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times: bool) -> None:
     """Open a job as YAML in $VISUAL or $EDITOR, then store it and show the difference.
 
     If the result is invalid, or the job has changed meanwhile, your text is kept in a file.
@@ -118,6 +122,7 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
                 replace(document.job, etag=old.etag),
                 dry_run=False,
                 move=move_runs,
+                keep=keep_paused_times,
             )
         stored = True
     except InvalidArgument as error:
@@ -132,9 +137,9 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
 
 
 def _store(
-    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool
+    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool, keep: bool
 ) -> None:
-    applied = client.apply_job(new, validate_only=dry_run)
+    applied = client.apply_job(new, validate_only=dry_run, keep_paused_times=keep)
 
     def show() -> None:
         verb = "would update" if dry_run else "updated"

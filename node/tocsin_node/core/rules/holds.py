@@ -3,8 +3,8 @@
 A run triggered during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
 "active" runs are those that are leased or waiting for a retry.
 
-`state.pauses` has a record only for a hold, or for a pause with an end time. Callers first test
-whether it is empty, so a cluster without such pauses does no extra work.
+`state.pauses` has a record for each paused job, except for a plain pause from before schema 8.
+Callers first test whether it is empty, so a cluster without pauses does no extra work.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from itertools import chain
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
+from tocsin_node.core.command import Decision
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     Cause,
     Job,
     Overlap,
     Pause,
+    PauseCause,
     Period,
     Run,
     RunState,
@@ -34,6 +36,10 @@ from tocsin_node.core.store.state import State
 # Once a job whose pause holds its runs has this many waiting runs, its `after` setting creates no
 # more. Each further run is merged into the newest waiting one; see `cover`.
 HELD_MAX = 100
+
+
+def pause_of(state: State, job: str) -> Pause:
+    return state.pauses.get(job) or Pause(job)
 
 
 def is_holding(state: State, job: str) -> bool:
@@ -88,21 +94,48 @@ def reason(state: State, job: str) -> str:
     return f"held: job {job} is paused {end}" + (f" ({note})" if note else "")
 
 
-def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
-    """Stores the options of a job's pause.
+def set_pause(
+    state: State,
+    job: str,
+    cause: PauseCause | None,
+    *,
+    hold: bool,
+    until_ms: int = 0,
+    is_automatic: bool = False,
+) -> None:
+    """Stores the cause and options of a job's pause.
 
     Args:
         hold: whether the pause also keeps waiting runs from starting. False does not undo an
             earlier True; only resuming the job does.
         until_ms: when the pause ends, or 0 if it lasts until the job is resumed.
     """
-    pause = replace(state.pauses.get(job) or Pause(job), until_ms=until_ms)
+    pause = replace(pause_of(state, job), until_ms=until_ms)
+    if state.schema >= schemas.PAUSE_CAUSES:
+        pause = replace(pause, cause=cause, is_automatic=is_automatic)
     if hold and not pause.hold_index:
         pause = replace(pause, hold_index=state.index)
-    if pause.hold_index or until_ms:
+    if pause != Pause(job):
         state.put_pause(pause)
     else:
         state.pauses.pop(job, None)
+
+
+def note_skipped(state: State, job: Job, decisions: tuple[Decision, ...]) -> None:
+    """Records which times an edit skips because the job is paused, for its resume to report."""
+    if state.schema < schemas.SKIPS_IN_PAUSES or not (skipped := skipped_by(job, decisions)):
+        return
+    pause = pause_of(state, job.name)
+    first_ms, _ = pause.skipped_ms or skipped
+    state.put_pause(replace(pause, skipped_ms=(first_ms, skipped[1])))
+
+
+def skipped_by(job: Job, decisions: tuple[Decision, ...]) -> tuple[int, int] | None:
+    """The first and last time that an edit skips, if a resume would have found any of them due."""
+    if not (job.paused and decisions) or job.next_time_ms is None:
+        return None
+    first_ms, last_ms = decisions[0].behind_from_ms, decisions[-1].behind_to_ms
+    return (first_ms, last_ms) if job.next_time_ms <= last_ms else None
 
 
 def can_pass(state: State, own: RunIndex, run: Run) -> bool:

@@ -32,6 +32,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Origin,
+    PauseCause,
     Run,
     WideKind,
     first_stage,
@@ -95,7 +96,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     )
     if command.spec.start_paused:
         job = replace(job, paused=True, pause_note=CREATED_PAUSED)
-        holds.set_pause(state, job.name, hold=True)
+        holds.set_pause(state, job.name, PauseCause.CREATION, hold=True)
     put_job(state, job)
     if command.decisions:
         begin_ledger(state, job.name, _first_decided_ms(command) - 1)
@@ -165,6 +166,7 @@ def update_job(state: State, command: UpdateJob) -> Result:
     if (refused := capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)) is not None:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
+    holds.note_skipped(state, job, command.decisions)
     switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
     template, payload = state.interner.template(command.spec), command.spec.payload
     job = _begin_version(state, job, command.plan, template=template, payload=payload, watch=switch)
@@ -276,8 +278,17 @@ def pause_job(state: State, command: PauseJob) -> Result:
     if (stale := _stale_plan(state, job, command)) is not None:
         return stale
     job = occurrences.decide_all(state, job, command.decisions)
+    # A new note acknowledges an automatic hold, which is then reported like any other.
+    is_automatic = holds.pause_of(state, job.name).is_automatic and command.note == job.pause_note
     job = replace(job, paused=True, pause_note=command.note)
-    holds.set_pause(state, job.name, hold=command.hold, until_ms=command.until_ms)
+    holds.set_pause(
+        state,
+        job.name,
+        command.cause,
+        hold=command.hold,
+        until_ms=command.until_ms,
+        is_automatic=is_automatic,
+    )
     silence.job_paused(state, job, silent_until_ms=command.until_ms if command.silent else 0)
     job = _begin_version(state, job, command.plan)
     checks.remember(state, command.request, command.name)
@@ -325,6 +336,7 @@ def replan_job(state: State, command: ReplanJob) -> Result:
             Reason.STALE_PLAN, f"job {job.name} must first be scheduled up to {until_ms} ms"
         )
     job = occurrences.decide_all(state, job, command.decisions)
+    holds.note_skipped(state, job, command.decisions)
     if command.settled:
         template = state.interner.template(replace(job.template, calendars=command.calendars))
         job = _begin_version(state, job, command.plan, template=template)
@@ -489,5 +501,6 @@ def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
         update_time_ms=state.time_ms,
     )
     job = occurrences.planned(job, plan, run_count=job.run_count)
+    job = alerts.replanned(job, now_ms=state.time_ms)
     put_job(state, job)
     return job

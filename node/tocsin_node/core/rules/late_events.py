@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import SendWithheld
 from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, RunState
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import notifications, overdue, silence, withheld
+from tocsin_node.core.rules import holds, notifications, overdue, silence, withheld
 from tocsin_node.core.silence import Recipient
 from tocsin_node.core.store.state import State
 
@@ -80,9 +80,16 @@ def _current(state: State, event: Event) -> Event | None:
     remains = {
         EventKind.DEAD_LETTER: job.name in state.failing,
         EventKind.ALERT_RAISED: job.name in state.alerts.raised,
-        EventKind.AUTO_PAUSED: job.paused and job.pause_note == event.error_message,
+        EventKind.AUTO_PAUSED: _is_auto_paused(state, job, event),
     }
     return event if remains[event.kind] else None
+
+
+def _is_auto_paused(state: State, job: Job, event: Event) -> bool:
+    pause = holds.pause_of(state, job.name)
+    if pause.cause is None and not pause.is_automatic:  # The pause is from before schema 8.
+        return job.paused and job.pause_note == event.error_message
+    return pause.is_automatic
 
 
 def _overdue(state: State, job: Job, event: Event) -> Iterator[Event]:

@@ -19,6 +19,7 @@ from tocsin_node.core.command import DeleteGate, PauseGate, SetGate
 from tocsin_node.core.model import (
     CHILD_MARK,
     SECOND_MS,
+    PauseCause,
     Run,
     Scope,
     ScopeKind,
@@ -232,6 +233,11 @@ def pause_gate(state: State, command: PauseGate) -> Result:
     if not command.paused and command.until_ms not in (0, gate.until_ms):
         return Rejected(Reason.STALE_PLAN, f"the pause of {words(scope)} was changed concurrently")
     note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
+    if command.cause is not PauseCause.RESTORE:
+        gate = replace(gate, earlier_until_ms=0, earlier_note="")
+    elif gate.until_ms:
+        gate = replace(gate, earlier_until_ms=gate.until_ms, earlier_note=gate.note)
+    gate = replace(gate, cause=command.cause)
     gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
     if command.paused:
         gate = silence.paused(

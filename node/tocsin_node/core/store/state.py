@@ -233,7 +233,7 @@ class State:
         self.moves = Moves()
         self.relay = Relay()
         self.gates: dict[Scope, ScopeLimits] = {}
-        self.pauses: dict[str, Pause] = {}  # by job; only holds and pauses with an end time
+        self.pauses: dict[str, Pause] = {}  # by job
         self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/silence.py
         # The events whose delivery a pause has delayed, by job, or under "" for cluster alarms. See
         # rules/withheld.py.

@@ -9,11 +9,11 @@ the cause can affect a job without waiting runs, also return such jobs from `sus
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
-from tocsin_node.core.model import Job, JobSpec, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import auto_pause, holds, limits
+from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
+from tocsin_node.core.rules import holds
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -22,6 +22,7 @@ from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
+from tocsin_node.planning import pause_causes
 from tocsin_node.planning.blocked_jobs import Blocked, BlockedJobs
 from tocsin_node.planning.causes import Causes
 
@@ -71,14 +72,16 @@ class Diagnosis:
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
         runs = [run for run in held if run.due_time_ms <= self._now_ms]
-        is_automatic = job.pause_note.startswith(auto_pause.NOTE)
-        if runs or is_automatic:
+        kind, message = kinds.HELD, holds.reason(self._state, job.name)
+        if pause_causes.of_job(self._state, job) is PauseCause.FAILURES:
+            kind, message = kinds.AUTO_PAUSED, f"job {job.name} was {job.pause_note}"
+        elif holds.pause_of(self._state, job.name).is_automatic:
+            kind, message = kinds.AUTO_PAUSED, f"job {job.name} is held because its runs failed"
+        if runs or kind is kinds.AUTO_PAUSED:
             yield Stall(
-                kinds.AUTO_PAUSED if is_automatic else kinds.HELD,
+                kind,
                 job.name,
-                f"job {job.name} was {job.pause_note}"
-                if is_automatic
-                else holds.reason(self._state, job.name),
+                message,
                 len(runs),
                 tuple(run.name for run in runs[:EXAMPLES]),
                 min((run.due_time_ms for run in runs), default=None),
@@ -94,24 +97,26 @@ class Diagnosis:
         for route, waiting in routes.items():
             runs = waiting.count, tuple(waiting.names), waiting.since_ms
             is_current = route[:2] == current[:2]
-            if is_current and (message := self._paused(ScopeKind.NAMESPACE, job.name)):
-                yield Stall(kinds.NAMESPACE_PAUSED, namespace_of(job.name), message, *runs)
-            for kind, message in self._obstacles(job.name, route, has_runs=waiting.count > 0):
-                if not is_current:
-                    yield Stall(kinds.STRANDED, route[0], f"stranded by an edit: {message}", *runs)
-                    break
-                yield Stall(kind, route[0], message, *runs, route=route)
+            if is_current and (stall := self._paused(ScopeKind.NAMESPACE, job.name)):
+                yield Stall(stall.kind, stall.subject, stall.message, *runs)
+            if (stall := self._obstacle(job.name, route, has_runs=waiting.count > 0)) is None:
+                continue
+            if is_current:
+                count, names, since_ms = runs
+                yield replace(stall, run_count=count, runs=names, since_ms=since_ms, route=route)
+            else:
+                message = f"stranded by an edit: {stall.message}"
+                yield Stall(kinds.STRANDED, route[0], message, *runs)
 
-    def _obstacles(
-        self, job: str, route: Route, *, has_runs: bool
-    ) -> Iterator[tuple[kinds.Kind, str]]:
+    def _obstacle(self, job: str, route: Route, *, has_runs: bool) -> Stall | None:
         queue = route[0]
         if self._state.access.withholds(queue, job):
-            yield kinds.NOT_GRANTED, missing_grant(queue, job)
-        elif message := self._paused(ScopeKind.QUEUE, queue):
-            yield kinds.QUEUE_PAUSED, message
-        elif has_runs and (message := self.unserved(route)):
-            yield kinds.NO_WORKER, message
+            return Stall(kinds.NOT_GRANTED, queue, missing_grant(queue, job))
+        if paused := self._paused(ScopeKind.QUEUE, queue):
+            return paused
+        if has_runs and (message := self.unserved(route)):
+            return Stall(kinds.NO_WORKER, queue, message)
+        return None
 
     def unserved(self, route: Route) -> str:
         """Explains why no worker will take runs with this queue, handler and required features.
@@ -124,10 +129,10 @@ class Diagnosis:
             self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
         return self._unserved[route]
 
-    def _paused(self, kind: ScopeKind, name: str) -> str:
+    def _paused(self, kind: ScopeKind, name: str) -> Stall | None:
         gates = self._state.gates
         gate = gates.get((kind, namespace_of(name))) if gates else None
-        return limits.shut_words(gate) if gate is not None and gate.paused else ""
+        return kinds.of_gate(gate) if gate is not None and gate.paused else None
 
     def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
         """Groups a job's waiting runs by route: their queue, handler and required worker features.
@@ -180,4 +185,6 @@ def _upstream_stall(blocked: Blocked) -> Stall:
         blocked.since_ms,
         blocked.fix,
         blocked.failed_run,
+        repair=blocked.repair,
+        fixes_subject=blocked.fixes_subject,
     )

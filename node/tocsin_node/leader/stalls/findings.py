@@ -61,9 +61,9 @@ class Finding:
 
     def add(self, job: str, stall: Stall, *, is_blocking: bool) -> None:
         self.has_variants |= bool(self.jobs) and stall.message != self.stall.message
-        # For the same cause, the suggested `tocsin job repair` commands differ only in their `--to`
-        # time. Keep the command that sorts last, because its range includes the other ranges.
-        is_wider = stall.message == self.stall.message and stall.fix > self.stall.fix
+        is_wider = (
+            stall.message == self.stall.message and stall.repair_to_ms > self.stall.repair_to_ms
+        )
         if not self.jobs or is_wider or _order(stall) < _order(self.stall):
             self.stall = stall
         self.is_reportable |= is_blocking

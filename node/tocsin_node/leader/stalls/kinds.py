@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits
+from tocsin_node.core.rules import limits
 from tocsin_node.leader.dispatch.ready import Key as Route
-from tocsin_node.leader.paused_restore import PAUSE_NOTE
+from tocsin_node.planning import pause_causes
+from tocsin_node.planning.causes import RepairPeriod
 
 EXAMPLES = 5  # most runs or jobs that are named as examples for one cause
 
@@ -94,8 +97,22 @@ class Stall:
     # The queue, handler and required worker features of the blocked runs, if the cause concerns a
     # queue.
     route: Route | None = None
+    repair: RepairPeriod | None = None  # set if `fix` is a repair of the subject
+    fixes_subject: bool = False  # `fix` acts on the subject, and so helps every job that it blocks
+
+    @property
+    def repair_to_ms(self) -> int:
+        """Repairs of one cause begin together, so the one that ends last includes the others."""
+        return self.repair.to_ms if self.repair else 0
 
     def fix_for(self, job: str) -> str:
-        if self.kind is QUEUE_PAUSED and PAUSE_NOTE in self.message:
-            return "tocsin cluster resume"
         return self.fix or self.kind.fix.format(subject=self.subject, job=job)
+
+
+def of_gate(gate: ScopeLimits) -> Stall:
+    """The stall of a paused queue or namespace."""
+    if gate.kind is not ScopeKind.QUEUE:
+        return Stall(NAMESPACE_PAUSED, gate.name, limits.shut_words(gate))
+    is_restored = pause_causes.with_cause(gate).cause is PauseCause.RESTORE
+    fix = "tocsin cluster resume" if is_restored else ""
+    return Stall(QUEUE_PAUSED, gate.name, limits.shut_words(gate), fix=fix, fixes_subject=True)

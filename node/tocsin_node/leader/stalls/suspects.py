@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.model import CHILD_MARK
+from tocsin_node.core.rules import holds
 from tocsin_node.core.store.state import State
 
 COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
@@ -38,20 +39,22 @@ class Seen:
 def _waiting_or_paused(state: State, batches: Iterable[list[str]]) -> Iterator[str | None]:
     few = min(state.waiting, state.run_indexes, key=len)
     if len(few) + len(state.pauses) <= COPY_MAX:
-        yield from list(state.pauses)
+        yield from [name for name, pause in state.pauses.items() if pause.hold_index]
         for own in list(few.values()):
             yield own.name.removesuffix(CHILD_MARK) if own.pending or own.active else None
         return
     for batch in batches:
         for name in batch:
             runs = state.run_indexes.get(name)
-            if name in state.pauses or (runs is not None and (runs.pending or runs.active)):
+            if holds.is_holding(state, name) or (
+                runs is not None and (runs.pending or runs.active)
+            ):
                 yield name
         yield None
 
 
 def suspects(state: State, batches: Iterable[list[str]]) -> Iterator[str | None]:
-    """Yields the jobs that have waiting runs, a pause, or an upstream job that may be broken.
+    """Yields the jobs that have waiting runs, a hold, or an upstream job that may be broken.
 
     A job may be repeated. None is yielded in between, so that the caller can let the event loop
     run.

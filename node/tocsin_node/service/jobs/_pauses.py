@@ -1,4 +1,4 @@
-"""Counts the runs that resuming a paused job would start, and cancels them for `resume --skip`."""
+"""Reads the cause of a pause, counts the runs that a resume would start, and cancels held runs."""
 
 from __future__ import annotations
 
@@ -6,15 +6,18 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from tocsin.v1 import job_pb2
+from tocsin_node.admission import Violations
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
-from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, Run
+from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
 from tocsin_node.core.rules import holds, splitting
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import planner
+from tocsin_node.planning import pause_causes, planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service import _convert
 
 COUNTED_MAX = 2_000  # most waiting runs examined when counting those that a pause holds back
 CANCELLED_AT_ONCE = 100
@@ -22,6 +25,18 @@ CANCELLED_AT_ONCE = 100
 # into the last waiting run.
 _WAITING_MAX = {Overlap.QUEUE_ONE: 1, Overlap.QUEUE_ALL: QUEUE_ALL_MAX}
 SKIPPED = "skipped when its job was resumed"
+DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
+
+
+def requested_cause(request: job_pb2.PauseJobRequest, faults: Violations) -> PauseCause:
+    if not request.paused_by:  # A sync before 0.5.0 sends only its note.
+        cause = pause_causes.of_note(request.note)
+        return cause if cause in DEPLOYS else PauseCause.PERSON
+    for cause in (PauseCause.PERSON, *DEPLOYS):
+        if request.paused_by == _convert.PAUSE_CAUSE[cause]:
+            return cause
+    faults.expected("paused_by", request.paused_by, "PERSON, SYNC or PRUNE")
+    return PauseCause.PERSON
 
 
 def held_count(state: State, job: str, now_ms: int) -> int:

@@ -8,6 +8,7 @@ service/base.py implements this loop.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import cast
 
 from msgspec.structs import replace
@@ -17,16 +18,17 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
+from tocsin_node.core import schemas
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
-from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
-from tocsin_node.core.rules import all_namespaces, checks, dependants, silence
+from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
+from tocsin_node.core.rules import all_namespaces, checks, dependants, holds, silence
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
-from tocsin_node.planning import planner
+from tocsin_node.planning import pause_causes, planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import jitter_ms
@@ -34,7 +36,7 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.jobs import _apply, _pauses
+from tocsin_node.service.jobs import _apply, _paused_edits, _pauses
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.jobs.review import Review, read_related
@@ -109,13 +111,16 @@ class JobWrites(ServiceBase):
             spec,
             etag,
             request.allow_missing,
+            *(("keep",) if request.keep_paused_times else ()),
         )
         related = read_related(request.related, faults, self._replica.config)
         faults.refuse_if_any()
         self._require_permission(context, name, spec)
         warnings = self._review(related, context).warnings(name, request.job, spec)
+        skips: list[str] = []
 
         def decide() -> Command | Known:
+            skips.clear()
             index = self._repeated(key)
             job = self._replica.state.job(name)
             if index is not None:
@@ -136,11 +141,18 @@ class JobWrites(ServiceBase):
             if _is_unchanged(job.spec, spec):
                 return Known(self._updated(job, created=False, changed=False))
             self._validate(name, spec, job.spec)
+            now_ms, keep = self._replica.clock.now_ms(), request.keep_paused_times
+            due_ms = _paused_edits.due_times(self._replica.state, job, now_ms)
+            if due_ms and keep:
+                _paused_edits.require_same_schedules(job, spec)
+            elif due_ms:
+                skips.append(_paused_edits.edit_warning(job, spec, due_ms[0]))
             if request.validate_only:
-                _refuse_new_past_times(job.spec, spec, self._replica.clock.now_ms())
+                _refuse_new_past_times(job.spec, spec, now_ms)
                 proposed = _convert.definition(name, spec)
+                _convert.put_skipped(proposed, None if keep else due_ms)
                 return Known(job_pb2.UpdateJobResponse(job=proposed, changed=True))
-            return self._update(key, job, spec)
+            return self._update(key, job, spec, keep=keep)
 
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())
@@ -154,7 +166,7 @@ class JobWrites(ServiceBase):
         if (stored := self._replica.state.job(name)) is not None:
             stalls = self._stalls.diagnosis(context.caller).of(stored, spec)
             response.job.stalls.extend(stall_proto(stall, name) for stall in stalls)
-        response.job.warnings.extend(warnings)
+        response.job.warnings.extend(warnings + skips)
         return response
 
     def _review(self, related: Mapping[str, JobSpec], context: CallContext) -> Review:
@@ -173,9 +185,8 @@ class JobWrites(ServiceBase):
             if isinstance(one, Wanted):
                 await self._replan_now(one.name, context)
         applying = self._applying(request, wanted, context)
-        outcomes = await applying.apply(
-            wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
-        )
+        decide = partial(self._decide_applied, keep=request.keep_paused_times)
+        outcomes = await applying.apply(wanted, self._create_together, decide, rounds=REPLANS_MAX)
         if request.columns.names and all(outcome.created for outcome in outcomes):
             return job_pb2.ApplyJobsResponse(reads_columns=True, all_created=True)
         return await self._applied(request, wanted, dict(enumerate(outcomes)))
@@ -268,7 +279,7 @@ class JobWrites(ServiceBase):
             except RequestError as refusal:
                 yield refusal
 
-    def _decide_applied(self, wanted: Wanted) -> _apply.Item | None:
+    def _decide_applied(self, wanted: Wanted, *, keep: bool) -> _apply.Item | None:
         """The command that creates or updates a job; None if the job is unchanged."""
         job = self._replica.state.job(wanted.name)
         if job is None:
@@ -281,7 +292,7 @@ class JobWrites(ServiceBase):
         if _is_unchanged(job.spec, spec):
             return None
         self._validate(wanted.name, spec, job.spec, in_batch=True)
-        return self._update(_apply.NO_REQUEST, job, spec)
+        return self._update(_apply.NO_REQUEST, job, spec, keep=keep)
 
     async def DeleteJob(  # noqa: N802
         self, request: job_pb2.DeleteJobRequest, context: CallContext
@@ -305,6 +316,7 @@ class JobWrites(ServiceBase):
         name = admission.job_name(request.name, "name", faults)
         note = admission.note(request.note, "note", faults)
         until_ms = pause_end_ms(request, faults)
+        cause = _pauses.requested_cause(request, faults)
         options = (request.hold, until_ms) if request.hold or until_ms else ()
         silent = ("silent",) if request.silent else ()
         key = self._key(
@@ -315,27 +327,29 @@ class JobWrites(ServiceBase):
         def decide() -> Command | Known:
             state, repeated = self._replica.state, self._repeated(key) is not None
             job = require_job(state, name)
-            if repeated:
+            if repeated or (job.paused and cause in _pauses.DEPLOYS):
                 return Known(job)
             check_pause_end(until_ms, self._replica.clock.now_ms())
             seen = job.uid, job.version, job.mark_time_ms
-            hold, is_silent = request.hold, request.silent
+            recorded = cause if state.schema >= schemas.PAUSE_CAUSES else None
+            settings = request.hold, until_ms, request.silent, recorded
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
                 settled = planner.settle(halts.with_grace(state, job, now_ms), now_ms, calendars)
-                return commands.PauseJob(
-                    key, name, *seen, note, *settled, hold, until_ms, is_silent
-                )
-            pause, kept = state.pauses.get(name) or Pause(name), note or job.pause_note
+                return commands.PauseJob(key, name, *seen, note, *settled, *settings)
+            pause, before = holds.pause_of(state, name), pause_causes.of_job(state, job)
+            # A deploy's note announces a deletion, which a person's pause prevents.
+            kept = note or ("" if before in _pauses.DEPLOYS else job.pause_note)
+            takes_over = recorded not in (None, before)
             adds_hold = request.hold and not pause.hold_index
             stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
-            if (kept, until_ms, request.silent) == stored and not adds_hold:
+            if (kept, until_ms, request.silent) == stored and not (adds_hold or takes_over):
                 return Known(job)
             # The job is already paused, so leave its mark where it is. The occurrences since the
             # pause began are run or skipped when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-            return commands.PauseJob(key, name, *seen, kept, (), plan, hold, until_ms, is_silent)
+            return commands.PauseJob(key, name, *seen, kept, (), plan, *settings)
 
         job = await self._change(decide, context, name=name)
         shown = self._shown(job, name)
@@ -352,12 +366,15 @@ class JobWrites(ServiceBase):
         options = ("skip",) if request.skip else ()
         key = self._key(context, "ResumeJob", request.request_id, faults, name, *options)
         faults.refuse_if_any()
+        warnings: list[str] = []
 
         def decide() -> Command | Known:
             repeated = self._repeated(key) is not None
             job = require_job(self._replica.state, name)
             if repeated or not job.paused:
                 return Known(job)
+            if not request.skip:
+                warnings[:] = _paused_edits.resume_warnings(self._replica.state, job)
             calendars = self._replica.state.calendars_of(job.spec)
             planned = planner.settle if request.skip else planner.resume
             now_ms = self._planning_ms(job.spec)
@@ -373,7 +390,9 @@ class JobWrites(ServiceBase):
             if checks.known_request(self._replica.state, key, {}, name) is None:
                 await _pauses.drop_held(self._replica, name, key, timeout=context.timeout_s())
         job = await self._change(decide, context, name=name)
-        return job_pb2.ResumeJobResponse(job=self._shown(job, name))
+        response = job_pb2.ResumeJobResponse(job=self._shown(job, name))
+        response.job.warnings.extend(warnings)
+        return response
 
     def _create(self, key: RequestKey, name: str, spec: JobSpec) -> commands.CreateJob:
         planned = self._resolved(spec)
@@ -421,18 +440,25 @@ class JobWrites(ServiceBase):
         schedules = tuple(with_rules(state, kept.get(one, one)) for one in spec.schedules)
         return replace(spec, schedules=schedules, calendars=state.current_calendars(spec) or ())
 
-    def _update(self, key: RequestKey, job: Job, spec: JobSpec) -> commands.UpdateJob:
+    def _update(
+        self, key: RequestKey, job: Job, spec: JobSpec, *, keep: bool
+    ) -> commands.UpdateJob:
+        """Builds an edit. With `keep`, it leaves the times of a pause undecided."""
         now_ms = self._planning_ms(job.spec, spec)
         _refuse_new_past_times(job.spec, spec, now_ms)
         state = self._replica.state
         graced = halts.with_grace(state, job, now_ms)
         decisions, _ = planner.settle(graced, now_ms, state.calendars_of(job.spec))
+        mark_ms = now_ms
+        if keep and holds.skipped_by(job, decisions):
+            _paused_edits.require_same_schedules(job, spec)
+            decisions, mark_ms = (), job.mark_time_ms
         planned = self._resolved(spec, job.template)
         plan = planner.plan_after(
             job.name,
             planned,
             anchor_time_ms=job.anchor_time_ms,
-            mark_time_ms=now_ms,
+            mark_time_ms=mark_ms,
             calendars=state.calendars_of(planned),
         )
         return commands.UpdateJob(

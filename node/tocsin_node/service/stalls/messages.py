@@ -22,10 +22,18 @@ def stall_proto(stall: Stall, job: str) -> job_pb2.Stall:
         kind=stall.kind.name,
         subject=stall.subject,
         message=stall.message,
-        fix=stall.fix_for(job),
         run_count=stall.run_count,
         runs=stall.runs,
         blocked_by=stall.blocked_by,
     )
+    put_fix(proto, stall, job)
     _convert.put_time(proto.since_time, stall.since_ms)
     return proto
+
+
+def put_fix(proto: job_pb2.Stall, stall: Stall, job: str) -> None:
+    proto.fix = stall.fix_for(job)
+    if stall.repair is not None:
+        _convert.put_time(proto.repair_from_time, stall.repair.from_ms)
+        _convert.put_time(proto.repair_to_time, stall.repair.to_ms)
+        proto.repairs_failure = stall.repair.has_failed

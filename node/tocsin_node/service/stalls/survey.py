@@ -8,7 +8,6 @@ from itertools import islice
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
-from tocsin_node.core.rules import limits
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
@@ -17,7 +16,7 @@ from tocsin_node.leader.stalls.suspects import Seen, suspects
 from tocsin_node.service._convert import put_time
 from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.stalls.messages import stall_proto
+from tocsin_node.service.stalls.messages import put_fix, stall_proto
 
 GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted
@@ -92,11 +91,11 @@ class StallScan:
             queues = frozenset(access.policy(self._namespace).queues)
         for gate in list(self._state.gates.values()):
             if gate.kind is ScopeKind.QUEUE:
-                kind, shown = kinds.QUEUE_PAUSED, queues is None or gate.name in queues
+                shown = queues is None or gate.name in queues
             else:
-                kind, shown = kinds.NAMESPACE_PAUSED, self._covers(gate.name)
+                shown = self._covers(gate.name)
             if gate.paused and shown:
-                self._group(Stall(kind, gate.name, limits.shut_words(gate)), "")
+                self._group(kinds.of_gate(gate), "")
             yield
 
     def _add(self, job: str, stall: Stall) -> None:
@@ -111,11 +110,9 @@ class StallScan:
         group.stall.run_count += stall.run_count
         if stall.blocked_by:
             group.stall.blocked_by = stall.blocked_by
-        # A suggested command that names the cause (`stall.subject`) fixes every job in the group.
-        if stall.subject in stall.fix.split():
-            # The `tocsin job repair` commands for one cause differ only in their `--to` time. The
-            # greatest string has the latest time, and so covers the others.
-            group.stall.fix = max(stall.fix, group.stall.fix if group.job_count > 1 else "")
+        if stall.fixes_subject:
+            if stall.repair_to_ms > group.stall.repair_to_time.ToMilliseconds():
+                put_fix(group.stall, stall, job)
         elif group.job_count > 1 and "{job}" in kind.fix:
             group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")
         since = group.stall.since_time
@@ -131,5 +128,7 @@ class StallScan:
             cause = stall_proto(Stall(stall.kind, stall.subject, stall.message), job or "JOB")
             if not stall.subject:
                 cause.fix = stall.kind.fix.format(subject="that job", job=job or "JOB")
+            elif stall.fixes_subject:
+                put_fix(cause, stall, job)
             self._groups[key] = Group(stall=cause)
         return self._groups.get(key)

@@ -1,0 +1,104 @@
+"""An edit of a paused job skips its times and says so, or keeps them on request."""
+
+import re
+
+import pytest
+
+from tocsin import Calendar, CalendarDates, Worker
+
+DAILY = "job: a\nhandler: work\ncron: 0 7 * * *\nmisfire: all\noverlap: queue_all\n"
+FIXED = DAILY + "payload: '{}'\n"
+EDITS = [
+    "job apply -f -",
+    "job update a --payload {}",
+    "job create a --update --handler work --cron '0 7 * * *' --misfire all --overlap queue_all "
+    "--payload {}",
+]
+
+
+async def paused_for_two_days(team, definition=DAILY):
+    team.tocsin("job apply -f -", definition)
+    team.tocsin("job pause a")
+    await team.cluster.advance("2d")
+
+
+def repair_in(text):
+    (command,) = re.findall(r"tocsin (job repair .*)", text)
+    return command
+
+
+async def days_run(team):
+    await team.cluster.advance(30)
+    assert not any(audit.faults for audit in await team.client.audit_jobs())
+    runs = await team.cluster.runs("a")
+    return sorted(run.nominal_time.day for run in runs if run.state == "SUCCEEDED")
+
+
+@pytest.mark.parametrize("edit", [*EDITS, "job update a --cron '0 9 * * *'"])
+async def test_an_edit_names_a_repair_that_runs_the_skipped_times(team, edit):
+    await paused_for_two_days(team)
+    announced = repair_in(team.tocsin("job diff -f -", FIXED, 9).stderr)
+    assert repair_in(team.tocsin(edit, FIXED).stderr) == announced
+    assert await days_run(team) == []
+    team.tocsin(f"{announced} --yes")
+    assert await days_run(team) == [1, 2]
+
+
+async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar(team):
+    await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-01-02")]))
+    await paused_for_two_days(team, DAILY + "exclude: 'off'\n")
+    team.tocsin("job update a --payload {}")
+    await team.cluster.advance("1d")
+    await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-06-01")]))
+    await team.cluster.advance("1d")
+    command = repair_in(team.tocsin("job resume a").stderr)
+    assert await days_run(team) == [4]
+    team.tocsin(f"{command} --yes")
+    assert await days_run(team) == [1, 3, 4]
+    team.tocsin("job pause a")
+    assert "repair" not in team.tocsin("job update a --priority 9").stderr
+    assert "repair" not in team.tocsin("job resume a").stderr
+
+
+@pytest.mark.parametrize("edit", EDITS)
+async def test_an_option_keeps_the_times_for_the_new_definition(team, edit):
+    await paused_for_two_days(
+        team, DAILY + "---\njob: b\nhandler: work\ncron: 0 8 * * *\nneeds: a\nneeds_timeout: 7d\n"
+    )
+    assert "repair" not in team.tocsin("job apply -f -", DAILY).stderr
+    assert "repair" not in team.tocsin("job diff -f - --keep-paused-times", FIXED, 9).stderr
+    assert "repair" not in team.tocsin(f"{edit} --keep-paused-times", FIXED).stderr
+    version = (await team.client.get_job("a")).etag
+    assert "repair" not in team.tocsin("job resume a").stderr
+    assert await days_run(team) == [1, 2]
+    assert {run.job_version for run in await team.cluster.runs("a")} == {version}
+    assert team.started.count("b") == 2
+
+
+async def test_times_cannot_be_kept_for_another_schedule(team):
+    await paused_for_two_days(team)
+    later = DAILY.replace("0 7", "0 9")
+    assert (
+        "nothing was stored" in team.tocsin("job apply -f - --keep-paused-times", later, 1).stderr
+    )
+    team.tocsin("job resume a")
+    assert await days_run(team) == [1, 2]
+    team.tocsin("job apply -f - --keep-paused-times", later)
+
+
+@pytest.mark.parametrize("keep", [False, True])
+async def test_a_sync_names_the_repair_or_keeps_the_times(team, keep):
+    def a() -> None: ...
+
+    old, new, client = Worker(app="shop"), Worker(app="shop"), team.cluster.sync_client()
+    for priority, worker in enumerate((old, new)):
+        worker.job(cron="0 7 * * *", misfire="all", overlap="queue_all", priority=priority)(a)
+    await team.cluster.serve(new)
+    old.sync(client)
+    client.pause_job("a")
+    await team.cluster.advance("2d")
+    report = str(new.sync(client, keep_paused_times=keep))
+    assert bool(client.resume_job("a").warnings) == ("job repair" in report) == (not keep)
+    if not keep:
+        team.tocsin(f"{repair_in(report)} --yes")
+    assert await days_run(team) == [1, 2]
