@@ -90,6 +90,7 @@ class RaftGroup:
         self.dispatcher.upcoming = ticker.backlog
         self.hosts = Hosts(self.replica, self.dispatcher.sessions)
         self.incidents = Incidents(self.replica, self.dispatcher.sessions)
+        self.needs = Needs(self.replica)
         job_loops = (
             self.dispatcher,
             Deadlines(self.replica),
@@ -99,13 +100,15 @@ class RaftGroup:
             Watchdog(self.replica),
             TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
-            Needs(self.replica),
+            self.needs,
         )
         self.leadership = Leadership(
             self.replica,
             fitness=self.fitness,
             loops=(
                 ClockKeeper(self.replica, self.fitness),
+                # Before the ticker, so that a restored older backup catches up by today's rules.
+                Upgrade(self.replica),
                 self.leases,
                 *job_loops,
                 Resumer(self.replica, job_loops),
@@ -114,7 +117,6 @@ class RaftGroup:
                 self.incidents,
                 BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 Backfills(self.replica),
-                Upgrade(self.replica),
                 ByteLimitKeeper(self.replica),
                 self.zones,
                 SelfCheck(self.replica, self.leases, self.dispatcher, ticker),

@@ -59,6 +59,7 @@ OWN = (
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
     commands.SendWithheld,
+    commands.SwitchTimeouts,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
     commands.RepairTimes, commands.ReportIncident,
 )  # fmt: skip

@@ -126,6 +126,7 @@ RescheduleRun, not triggered       | `RUN_NOT_FOUND` | `RUN_NOT_TRIGGERED` | `RU
 MoveRuns                           | =               | =                     | =                     | =                     | =                     | =             | =             | =
 MoveRuns, after a new handler      | =               | =                     | =                     | =                     | PENDING               | =             | =             | =
 ReleaseRuns, without needs         | = | = | = | = | = | = | = | =
+SwitchTimeouts, without needs      | = | = | = | = | = | = | = | =
 FailUnmet, without needs           | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 AdvanceParent, of no parent        | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND`
 EndChildren, of no child           | = | = | = | = | = | = | = | =
@@ -536,6 +537,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "MoveRuns": lambda m: c.MoveRuns(m.request(), (FIRST,)),
     "MoveRuns, after a new handler": move_after_edit,
     "ReleaseRuns, without needs": lambda m: c.ReleaseRuns((FIRST,), m.state.index, ()),
+    "SwitchTimeouts, without needs": lambda m: c.SwitchTimeouts((FIRST,), m.state.index, True),
     "FailUnmet, without needs": lambda m: c.FailUnmet(FIRST, m.state.index, "why"),
     "AdvanceParent, of no parent": lambda m: c.AdvanceParent(FIRST),
     "EndChildren, of no child": lambda m: c.EndChildren((FIRST,), m.state.index, "why"),

@@ -163,8 +163,9 @@ class History:
     def _cover(self, run, after_ms):
         life = run.life
         times = nominal_times(life.definition, max(after_ms, life.mark_ms), run.shown.covers_to_ms)
-        if run.times:  # its period then also spans the missed times before the new ones
-            times = times[len(run.times) - run.shown.covers_count :]
+        spanned = [each for each in life.times if run.times and after_ms < each <= life.mark_ms]
+        count = len(run.times) + len(spanned) + len(times)
+        assert count == run.shown.covers_count, f"{run} spans times that it does not cover"
         self._sim.note(
             f"entry {self.index}: {run} covers {[each // 1_000 % 3_600 for each in times]}"
         )

@@ -77,6 +77,7 @@ def commands_about_a(change):
         c.SaveCheckpoint(RUN, 1, b""),
         c.AdvanceFence(RUN, 1, "a/x", 60_000),
         c.AdvanceParent(RUN),
+        c.SwitchTimeouts((RUN,), 1, True),
         c.FailUnmet(RUN, 1, ""),
         by_column(OTHER, JOB),
         c.ApplyJobs(KEY, (creation(OTHER), "=", creation(JOB))),

@@ -21,6 +21,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import restores
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 
@@ -71,7 +72,8 @@ class Machine:
     def fire(self, name: str = NAME) -> c.Fire:
         """The command that a leader would propose now."""
         job = self.state.jobs[name]
-        decisions, plan = planner.due(job, self.now_ms, self.state.calendars_of(job.spec))
+        calendars = self.state.calendars_of(job.spec)
+        decisions, plan = planner.due(job, self.now_ms, calendars, restores.time_ms(self.state))
         return c.Fire(name, job.uid, job.version, job.mark_time_ms, decisions, plan)
 
     def due(self, seconds: int = 10, name: str = NAME) -> None:

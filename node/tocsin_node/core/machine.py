@@ -113,6 +113,7 @@ from tocsin_node.core.command import (
     SignIn,
     StagePiece,
     SweepRuns,
+    SwitchTimeouts,
     TriggerJob,
     UpdateJob,
     UseSchema,
@@ -144,6 +145,7 @@ from tocsin_node.core.rules import (
     repairs,
     reruns,
     reschedule,
+    restores,
     runs,
     sign_ins,
     stranded,
@@ -188,6 +190,8 @@ def apply_entry(
     sharding = state.sharding
     index += sharding.index_offset
     assert index > state.index, f"entry {index} is not newer than {state.index}"
+    if state.restored is not None:
+        restores.correct_time(state, stamp_ms)
     state.begin_entry(index, stamp_ms)
     results: list[Result] = []
     for command in commands:
@@ -315,6 +319,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     HostsAbsent: hosts.mark_absent,
     RemoveHost: hosts.remove,
     ReleaseRuns: needs.release_runs,
+    SwitchTimeouts: needs.switch_timeouts,
     FailUnmet: runs.fail_unmet,
     RerunTimes: reruns.rerun_times,
     SweepRuns: runs.sweep_runs,

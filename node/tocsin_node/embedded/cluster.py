@@ -414,6 +414,7 @@ def next_work_ms(server: Server, now_ms: int) -> int | None:
         state.alerts.next_ms(),
         state.timers.next_ms(),
         server.group.hosts.next_ms,
+        server.group.needs.next_ms,
         server.group.incidents.next_ms,
         server.group.dispatcher.permit_time_ms,
     ]

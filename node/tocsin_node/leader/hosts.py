@@ -225,13 +225,14 @@ class Hosts(LeaderLoop):
 def _overlap_ends(state: State, lane: list[Run], queued: list[Run]) -> Iterator[tuple[Run, _End]]:
     newest = queued[-1]
     policy = newest.template.overlap
+    most = QUEUE_ALL_MAX if policy in (Overlap.ALLOW, Overlap.QUEUE_ALL) else 1
     active = [run for run in lane if run.state is not RunState.PENDING]
     if policy is Overlap.SKIP and not halts.causes_overlap(
         state, newest.job, newest.due_time_ms, active
     ):
         if active or len(queued) > 1:
             yield newest, _SKIPPED
-    elif len(queued) > (QUEUE_ALL_MAX if policy in (Overlap.ALLOW, Overlap.QUEUE_ALL) else 1):
+    elif len(queued) > most and hosts.may_coalesce(state, queued[-2]):
         yield queued[-2], _COVERED
     elif policy is Overlap.CANCEL_RUNNING:
         yield from ((run, _End(REPLACED)) for run in active if not run.cancel_requested)

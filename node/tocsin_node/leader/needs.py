@@ -13,15 +13,15 @@ from collections import defaultdict
 from collections.abc import Iterator
 from itertools import filterfalse
 
-from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns
+from tocsin_node.core import schemas
+from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns, SwitchTimeouts
 from tocsin_node.core.model import Run, RunState
-from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.rules import needs as rules
-from tocsin_node.core.rules import reruns
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, within_namespace
 from tocsin_node.planning.needs import Gap, Judge, Question
+from tocsin_node.planning.waits import Delay, Delays, backfilled_jobs
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -32,6 +32,9 @@ STEP_GROUPS = 50
 # If a check of upstream jobs lets no run start or fail, the loop sleeps this many times as long as
 # the check took. That limits the share of the CPU that such checks use.
 REST_FACTOR = 4
+
+_NEVER = 2**63  # the time of the next check, for a run that only a change upstream can affect
+_Wait = tuple[Question, Delay]  # an unmet need, and its delay when the run was last checked
 
 
 class Needs(LeaderLoop):
@@ -48,16 +51,21 @@ class Needs(LeaderLoop):
         self._to_check: dict[str, None] = {}  # runs whose needs must be checked
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
         # Names of waiting runs, by upstream job and then by what they need from it.
-        self._groups: dict[str, dict[Question, dict[str, None]]] = {}
-        # For each run whose needs are not met: when its wait times out, and which needs are unmet.
-        self._parked: dict[str, tuple[int, list[Question]]] = {}
+        self._groups: dict[str, dict[_Wait, dict[str, None]]] = {}
+        # For each run whose needs are not met: when to check it again, and which needs are unmet.
+        self._parked: dict[str, tuple[int, list[_Wait]]] = {}
         self._timeouts: list[tuple[int, str]] = []  # heap of (time, run); some may be outdated
-        # the `job repair` operations in progress at the last change
-        self._repairs: list[Rerun] = []
+        # The jobs of each repair or backfill that was in progress at the last change.
+        self._backfills: dict[int, list[str]] = {}
+
+    @property
+    def next_ms(self) -> int | None:
+        """The earliest time at which a timeout may end or continue."""
+        return self._timeouts[0][0] if self._timeouts and self._timeouts[0][0] < _NEVER else None
 
     def _on_start(self) -> None:
         self._inherited = iter(list(self._replica.state.waiting))
-        self._repairs = reruns.active_repairs(self._replica.state)
+        self._follow_backfills(self._replica.state)
 
     async def _clean_up(self) -> None:
         self._reset()
@@ -68,8 +76,10 @@ class Needs(LeaderLoop):
         for run in changes.waiting:
             if run.template.needs and (run.awaits_needs or run.name in self._parked):
                 self._to_check[run.name] = None
-        if self._repairs or changes.state.wide_active:
-            self._follow_repairs(changes.state)
+            if run.job in self._groups and (run.template.needs or run.is_rerun):
+                self._changed[run.job] = None  # It may stop or continue the timeouts below it.
+        if self._backfills.keys() != changes.state.wide_active.keys():
+            self._follow_backfills(changes.state)
         if groups := self._groups:
             self._changed.update((name, None) for name in changes.jobs if name in groups)
             for name in changes.over:
@@ -83,29 +93,31 @@ class Needs(LeaderLoop):
         if self._to_check or self._changed:
             self._wake.set()
 
-    def _follow_repairs(self, state: State) -> None:
-        """Rechecks the runs that need a job whose repair has just ended.
+    def _follow_backfills(self, state: State) -> None:
+        """Rechecks the runs that need a job whose repair or backfill has just begun or ended.
 
-        Such runs wait for the times that a repair has yet to rerun, but not once it is cancelled.
+        Such runs wait for the times that it has yet to run, but not once it is cancelled.
         """
-        for repair in self._repairs:
-            if repair.id not in state.wide_active:
-                self._changed.update((part.job, None) for part in repair.jobs)
-        self._repairs = reruns.active_repairs(state)
+        before = self._backfills
+        self._backfills = {id_: backfilled_jobs(state, id_) for id_ in state.wide_active}
+        for id_, jobs in (before | self._backfills).items():
+            if (id_ in before) != (id_ in self._backfills):
+                self._changed.update(dict.fromkeys(jobs))
 
     async def _pass(self) -> None:
         clock = self._replica.clock
         time_slice, causes = TimeSlice(clock), Causes(self._replica.state)
+        delays = Delays(self._replica.state)
         if self._inherited is not None:
             await time_slice.run(map(self._inherit, self._inherited))
             self._inherited = None
         began_ms = clock.elapsed_ms()
-        await time_slice.run(self._follow_upstream(causes.judge))
+        await time_slice.run(self._follow_upstream(causes.judge, delays))
         spent_ms = clock.elapsed_ms() - began_ms
         await time_slice.run(self._follow_timeouts())
         step = _Step()
         try:
-            await time_slice.run(self._check_runs(causes, step))
+            await time_slice.run(self._check_runs(causes, delays, step))
             if step.runs:
                 await self._replica.execute_many(step.commands(), reserved=True)
         finally:
@@ -117,8 +129,8 @@ class Needs(LeaderLoop):
         if spent_ms > 1 and not step.runs:
             await asyncio.sleep(min(REST_FACTOR * spent_ms, SLEEP_MS_MAX) / 1_000)
         sleep_ms = None
-        if self._timeouts:
-            sleep_ms = max(1, min(self._timeouts[0][0] - clock.now_ms(), SLEEP_MS_MAX))
+        if (next_ms := self.next_ms) is not None:
+            sleep_ms = max(1, min(next_ms - clock.now_ms(), SLEEP_MS_MAX))
         await self._wake.wait(sleep_ms)
 
     def _inherit(self, name: str) -> None:
@@ -132,12 +144,12 @@ class Needs(LeaderLoop):
             return None
         return None if state.jobs[run.job].deleted or state.moves.halts(name) else run
 
-    def _follow_upstream(self, judge: Judge) -> Iterator[None]:
+    def _follow_upstream(self, judge: Judge, delays: Delays) -> Iterator[None]:
         changed, self._changed = self._changed, {}
         for name in filterfalse(self._replica.state.moves.halts, changed):
-            for question, runs in list(self._groups.get(name, {}).items()):
+            for (question, delay), runs in list(self._groups.get(name, {}).items()):
                 answer = judge.answer(question)
-                if not answer.gaps or answer.is_final_failure:
+                if not answer.gaps or answer.is_final_failure or delays.of(answer) != delay:
                     self._to_check.update(runs)
                 yield
 
@@ -154,8 +166,7 @@ class Needs(LeaderLoop):
                 heapq.heappush(self._timeouts, (time_ms, name))
                 yield
 
-    def _check_runs(self, causes: Causes, step: _Step) -> Iterator[None]:
-        state, judge = self._replica.state, causes.judge
+    def _check_runs(self, causes: Causes, delays: Delays, step: _Step) -> Iterator[None]:
         for name in list(self._to_check):
             if len(step.runs) >= STEP_RUNS or len(step.released) >= STEP_GROUPS:
                 return
@@ -163,34 +174,47 @@ class Needs(LeaderLoop):
             self._unpark(name)
             if (run := self._waiting(name)) is not None:
                 step.runs.append(name)
-                answers, timeout_ms = judge.of_run(run), rules.timeout_ms(state, run)
-                failures = [answer for answer in answers if answer.is_final_failure]
-                if (gap := judge.first_cause(failures or answers)) is None:
-                    times = tuple(answer.times for answer in answers)
-                    step.released[state.index, times].append(name)
-                elif failures or timeout_ms <= self._replica.clock.now_ms():
-                    cause = _cause(causes, run, gap, is_timeout=not failures)
-                    step.failed.append(FailUnmet(name, state.index, cause))
-                else:
+                self._check(run, causes, delays, step)
+                if name in self._parked:
                     step.runs.pop()
-                    self._park(name, timeout_ms, [each.question for each in answers if each.gaps])
             yield
 
-    def _park(self, name: str, timeout_ms: int, questions: list[Question]) -> None:
-        self._parked[name] = timeout_ms, questions
-        heapq.heappush(self._timeouts, (timeout_ms, name))
-        for question in questions:
-            self._groups.setdefault(question.need.job, {}).setdefault(question, {})[name] = None
+    def _check(self, run: Run, causes: Causes, delays: Delays, step: _Step) -> None:
+        """Adds the command that a waiting run calls for to `step`, or else parks the run."""
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        answers = causes.judge.of_run(run)
+        failures = [answer for answer in answers if answer.is_final_failure]
+        if (gap := causes.judge.first_cause(failures or answers)) is None:
+            step.released[state.index, tuple(answer.times for answer in answers)].append(run.name)
+            return
+        waits = [(answer.question, delays.of(answer)) for answer in answers if answer.gaps]
+        stop_until_ms = max(_NEVER if delay.is_queued else delay.due_ms for _, delay in waits)
+        stop = stop_until_ms > now_ms
+        check_ms = stop_until_ms if stop else rules.timeout_ms(state, run, stop_until_ms)
+        must_switch = stop != bool(run.stage.timeout_stop_time_ms) and not failures
+        if must_switch and state.schema >= schemas.STOPS_NEEDS_TIMEOUT:
+            step.switched[state.index, stop].append(run.name)
+        elif failures or check_ms <= now_ms:
+            cause = _cause(causes, run, gap, is_timeout=not failures)
+            step.failed.append(FailUnmet(run.name, state.index, cause))
+        else:
+            self._park(run.name, check_ms, waits)
+
+    def _park(self, name: str, check_ms: int, waits: list[_Wait]) -> None:
+        self._parked[name] = check_ms, waits
+        heapq.heappush(self._timeouts, (check_ms, name))
+        for wait in waits:
+            self._groups.setdefault(wait[0].need.job, {}).setdefault(wait, {})[name] = None
 
     def _unpark(self, name: str) -> None:
-        _, questions = self._parked.pop(name, (0, []))
-        for question in questions:
-            groups = self._groups[question.need.job]
-            groups[question].pop(name, None)
-            if not groups[question]:
-                del groups[question]
+        _, waits = self._parked.pop(name, (0, []))
+        for wait in waits:
+            groups = self._groups[job := wait[0].need.job]
+            groups[wait].pop(name, None)
+            if not groups[wait]:
+                del groups[wait]
             if not groups:
-                del self._groups[question.need.job]
+                del self._groups[job]
 
 
 def _cause(causes: Causes, run: Run, gap: Gap, *, is_timeout: bool) -> str:
@@ -202,13 +226,15 @@ def _cause(causes: Causes, run: Run, gap: Gap, *, is_timeout: bool) -> str:
 
 
 class _Step:
-    """Collects the runs to release or fail in one log entry."""
+    """Collects the changes to waiting runs for one log entry."""
 
     def __init__(self) -> None:
         self.runs: list[str] = []
         self.released: dict[tuple[int, tuple[NeededTimes, ...]], list[str]] = defaultdict(list)
         self.failed: list[FailUnmet] = []
+        self.switched: dict[tuple[int, bool], list[str]] = defaultdict(list)
 
     def commands(self) -> list[Command]:
         releases = [ReleaseRuns(tuple(runs), *seen) for seen, runs in self.released.items()]
-        return [*releases, *self.failed]
+        switches = [SwitchTimeouts(tuple(runs), *how) for how, runs in self.switched.items()]
+        return [*releases, *self.failed, *switches]

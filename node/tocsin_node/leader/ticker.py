@@ -26,7 +26,7 @@ from tocsin_node.core.batch import Fires, MixedFires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.result import HALTED, Reason, Rejected
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules import capacity, restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.leader.firing_order import FiringOrder
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -300,7 +300,8 @@ class Ticker(LeaderLoop):
             if step is not None:
                 return step
             calendars = state.calendars_of(job.template) if job.template.exclusions else ()
-            answer = planner.due(halts.with_grace(state, job, now_ms), now_ms, calendars)
+            graced = halts.with_grace(state, job, now_ms)
+            answer = planner.due(graced, now_ms, calendars, restores.time_ms(state))
         except Exception as error:
             self._skip(job, error)
             return None

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from tocsin_node.core.command import Command, PauseGate, RaiseOverdue, RequestKey, ResumeJob
 from tocsin_node.core.model import FinishDeadline, Pause, ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied
+from tocsin_node.core.rules import restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.timers import Timed
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -99,7 +100,8 @@ class TimerLoop(LeaderLoop):
         if state.wide_active and (step := planner.replan(state, job, now_ms)) is not None:
             return step
         graced = halts.with_grace(state, job, now_ms)
-        decisions, plan = planner.resume(graced, now_ms, state.calendars_of(job.template))
+        calendars = state.calendars_of(job.template)
+        decisions, plan = planner.resume(graced, now_ms, calendars, restores.time_ms(state))
         seen = job.name, job.uid, job.version, job.mark_time_ms
         return ResumeJob(_NO_REQUEST, *seen, decisions, plan, pause.until_ms)
 

@@ -39,6 +39,13 @@ MEMO_MAX = 512  # cached searches for each set of calendars
 KEPT_SEARCH_MAX = 300  # like `SEARCH_MAX`, for the backward search of `misfire: all`
 
 
+def misfire_ends(spec: JobSpec, until_ms: int, restored_ms: int) -> tuple[int, ...]:
+    """The ends of the periods to which the misfire policy applies. No run spans a restore."""
+    if 0 < restored_ms < until_ms and spec.misfire is Misfire.LATEST:
+        return restored_ms, until_ms
+    return (until_ms,)
+
+
 class FilteredTimetable:
     """A job's timetable, with its exclusion calendars applied."""
 
@@ -71,7 +78,7 @@ class FilteredTimetable:
         return mark_ms - 1 if last_s is None else last_s * SECOND_MS
 
     def decide(
-        self, job: Job, *, until_ms: int, now_ms: int, most: int
+        self, job: Job, *, until_ms: int, now_ms: int, most: int, restored_ms: int = 0
     ) -> tuple[tuple[Decision, ...], int, bool]:
         """Decides the nominal times after the job's mark, oldest first.
 
@@ -86,8 +93,11 @@ class FilteredTimetable:
         mark_ms = job.mark_time_ms
         late_ms = self.due_until_ms(mark_ms, now_ms - job.template.misfire_grace_ms - 1)
         next_ms = self._table.next_after(mark_ms)
-        if next_ms is not None and next_ms <= min(until_ms, late_ms):
-            decisions, mark_ms, complete = self._misfired(mark_ms, min(until_ms, late_ms))
+        for end_ms in misfire_ends(job.template, min(until_ms, late_ms), restored_ms):
+            if next_ms is None or next_ms > end_ms:
+                continue
+            late, mark_ms, complete = self._misfired(mark_ms, end_ms)
+            decisions += late
             if not complete:
                 return tuple(decisions), mark_ms, False
             next_ms = self._table.next_after(mark_ms)

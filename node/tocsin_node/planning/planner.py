@@ -4,7 +4,8 @@ It applies the misfire policy, and settles a job before an edit: it decides the 
 occurrences under the old definition. The current time is always an argument.
 core/rules/occurrences.py checks the decisions against the state and applies the overlap policy.
 Jobs with exclusion calendars are planned by exclusions.py. A `calendars` argument holds those of
-the job's definition, in order (`State.calendars_of`).
+the job's definition, in order (`State.calendars_of`). `restored_ms` is the time of the latest
+restore (core/rules/restores.py), at which a late run's period ends.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from tocsin_node.core.model import (
     ScheduleKind,
     WideKind,
 )
-from tocsin_node.core.rules import bulk, zones
+from tocsin_node.core.rules import bulk, restores, zones
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable
+from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable, misfire_ends
 from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor
 
 DECISIONS_MAX = 100  # most on-time occurrences per command; the next command continues
@@ -101,7 +102,7 @@ def latest_time(spec: JobSpec, *, anchor_time_ms: int, after_ms: int, until_ms: 
     return _timetable(spec, anchor_time_ms).latest_at_or_before(until_ms, after_ms)
 
 
-def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
+def due(job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0) -> Answer:
     """Decides the nominal times that are due now, oldest first, up to one command's limit.
 
     Equal answers are usually the same object, which lets the ticker group a herd of jobs.
@@ -115,10 +116,12 @@ def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
             until_ms=table.due_until_ms(job.mark_time_ms, now_ms),
             now_ms=now_ms,
             most=DECISIONS_MAX,
+            restored_ms=restored_ms,
         )
         return _shared((decisions, table.plan_after(mark_ms)))
+    until_ms = now_ms - _offset_ms(job)
     answer = _shared(
-        _decide(job, until_ms=now_ms - _offset_ms(job), now_ms=now_ms, most=DECISIONS_MAX)
+        _decide(job, until_ms=until_ms, now_ms=now_ms, most=DECISIONS_MAX, restored_ms=restored_ms)
     )
     _keep(job, answer, now_ms)
     return answer
@@ -162,7 +165,9 @@ _answers: dict[int, tuple[tuple[Schedule, ...], int, Answer]] = {}
 _equal: dict[Answer, Answer] = {}
 
 
-def settle(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Decision, ...], Plan]:
+def settle(
+    job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0
+) -> tuple[tuple[Decision, ...], Plan]:
     """Decides every nominal time up to now under the current definition, before an edit.
 
     Times that jitter delays into the future become runs that wait until they are due. Times during
@@ -171,7 +176,7 @@ def settle(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Deci
     Raises:
         Backlog: there are more than `SETTLE_MAX`; apply its step first.
     """
-    decisions, plan, complete = _settle(job, now_ms, calendars, until_ms=now_ms)
+    decisions, plan, complete = _settle(job, now_ms, calendars, restored_ms, until_ms=now_ms)
     if not complete:
         step = SettleJob(job.name, job.uid, job.version, job.mark_time_ms, decisions, plan)
         raise Backlog(
@@ -204,7 +209,9 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
     until_ms = bulk.settle_until_ms(change, job)
     calendars = state.calendars_of(job.template)
     graced = halts.with_grace(state, job, now_ms)
-    decisions, plan, settled = _settle(graced, now_ms, calendars, until_ms=until_ms)
+    decisions, plan, settled = _settle(
+        graced, now_ms, calendars, restores.time_ms(state), until_ms=until_ms
+    )
     spec = replace(job.template, calendars=bulk.calendars_after(state, change, job))
     if settled:
         plan = plan_after(
@@ -272,7 +279,7 @@ def _by_rules(state: State, schedule: Schedule, rules: Mapping[str, str], mark_m
 
 
 def _settle(
-    job: Job, now_ms: int, calendars: Calendars, *, until_ms: int
+    job: Job, now_ms: int, calendars: Calendars, restored_ms: int, *, until_ms: int
 ) -> tuple[tuple[Decision, ...], Plan, bool]:
     """Decides a job's nominal times up to `until_ms`, as many as fit into one log entry.
 
@@ -284,14 +291,18 @@ def _settle(
     if job.template.exclusions:
         table = _filtered_timetable(job, calendars)
         decisions, mark_ms, complete = table.decide(
-            job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX
+            job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX, restored_ms=restored_ms
         )
         return decisions, table.plan_after(mark_ms), complete
-    decisions, plan = _decide(job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX)
+    decisions, plan = _decide(
+        job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX, restored_ms=restored_ms
+    )
     return decisions, plan, plan.next_time_ms is None or plan.next_time_ms > until_ms
 
 
-def resume(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Decision, ...], Plan]:
+def resume(
+    job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0
+) -> tuple[tuple[Decision, ...], Plan]:
     """Applies the misfire policy to the times during a pause, and plans from now on.
 
     Times that do not fit into one entry are left to the ticker, which continues from the mark.
@@ -299,7 +310,7 @@ def resume(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Deci
     if job.used_up:
         return settle(job, now_ms, calendars)
     running = replace(job, paused=False)
-    decisions, plan, complete = _settle(running, now_ms, calendars, until_ms=now_ms)
+    decisions, plan, complete = _settle(running, now_ms, calendars, restored_ms, until_ms=now_ms)
     if not complete:
         return decisions, plan
     return decisions, plan_after(
@@ -337,7 +348,7 @@ def needs_zones(spec: JobSpec) -> bool:
 
 
 def _decide(
-    job: Job, *, until_ms: int, now_ms: int, most: int
+    job: Job, *, until_ms: int, now_ms: int, most: int, restored_ms: int
 ) -> tuple[tuple[Decision, ...], Plan]:
     """Applies the misfire policy to late times, then decides each on-time occurrence.
 
@@ -350,9 +361,12 @@ def _decide(
     late_until_ms = min(until_ms, now_ms - job.template.misfire_grace_ms - offset_ms - 1)
     decisions: list[Decision] = []
     mark_ms, next_ms = job.mark_time_ms, job.next_time_ms
-    if next_ms is not None and next_ms <= late_until_ms:
-        decisions, mark_ms = _misfired(job, table, late_until_ms, most)
-        next_ms = table.next_after(mark_ms)
+    for end_ms in misfire_ends(job.template, late_until_ms, restored_ms):
+        if next_ms is not None and next_ms <= end_ms:
+            rest = replace(job, mark_time_ms=mark_ms, next_time_ms=next_ms)
+            late, mark_ms = _misfired(rest, table, end_ms, most)
+            decisions += late
+            next_ms = table.next_after(mark_ms)
     while next_ms is not None and next_ms <= until_ms:
         if len(decisions) >= most:
             break

@@ -69,7 +69,8 @@ class Needs(Check):
             return
         jobs = run.definition, run.life.definition
         timeout_ms = min(ms(job.needs_timeout) for job in jobs if job.needs)
-        has_timed_out = self.history.time_ms >= run.shown.due_time_ms + timeout_ms
+        from_ms = max(run.shown.due_time_ms, run.shown.create_time_ms)
+        has_timed_out = self.history.time_ms >= from_ms + timeout_ms
         fails_fast = any(need.on_failure == "fail" for need in run.life.definition.needs)
         assert has_timed_out or fails_fast, f"{run} failed before its timeout"
 

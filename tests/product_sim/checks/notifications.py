@@ -18,6 +18,7 @@ class Notifications(Check):
         self._causes = defaultdict(list)  # by life: the kind, run and time of each event, in order
         self._failing = set()  # lives
         self._owed = defaultdict(Counter)  # by subscription: the causes that no pause held back
+        self._with_open_times = set()  # recoveries that may stand in for a held-back dead letter
         self._heard = defaultdict(list)  # by subscription
         self._silent_until = Counter()  # by team: the latest end that was asked for
         self._was_silent = set()  # lives whose current failures may have been held back
@@ -53,6 +54,8 @@ class Notifications(Check):
 
     def delivered(self, subscription, event):
         self._heard[subscription].append((event.kind.name, event.run, event.time_ms))
+        if event.failed_times_ms:
+            self._with_open_times.add(self._heard[subscription][-1])
         if subscription == site.ALL_NAMESPACES:
             return  # another shard learns of its pause later
         assert subscription not in self.history.paused_subscriptions, f"{subscription} is paused"
@@ -95,7 +98,7 @@ class Notifications(Check):
                 if series_heard > 1 and self.sim.subscriptions[name].after_failures:
                     yield f"{name} got a second dead letter, {cause}"
                 continue
-            if is_heard and not knows_failure:
+            if is_heard and not knows_failure and cause not in self._with_open_times:
                 yield f"{name} got {cause}, but no dead letter"
             knows_failure, series_heard = knows_failure and not is_heard, 0
         if life in self._failing and not knows_failure:

@@ -24,6 +24,7 @@ class Schedules(Check):
         assert times[-1] <= self.history.time_ms, f"{run} was created early"
         assert not any(life.times.get(each) for each in times), f"{run} repeats one of {times}"
         assert not run.was_assigned, f"{run} covers further times after it was assigned"
+        assert not run.shown.hand_retry_count, f"{run} covers further times after a retry"
         assert same_work(run.definition, job), f"{run} covers times of another definition"
         if life.paused and not any(end <= self.history.time_ms for end in life.pause_ends):
             assert False in self._skips(life), f"{run} covers times of a pause"

@@ -92,6 +92,7 @@ from tocsin_node.core.command.runs import (
     RetryRuns,
     SaveCheckpoint,
     SweepRuns,
+    SwitchTimeouts,
 )
 from tocsin_node.core.command.shards import (
     AbortDeparture,
@@ -157,6 +158,7 @@ AnyCommand = (
     | RemoveHost
     | ReleaseRuns
     | FailUnmet
+    | SwitchTimeouts
     | RerunTimes
     | SweepRuns
     | CancelDeleted

@@ -125,6 +125,16 @@ class FailUnmet(Command, frozen=True, tag=101):
     cause: str
 
 
+class SwitchTimeouts(Command, frozen=True, tag=103):
+    """Stops or continues the `needs_timeout` of waiting runs, unless changed after `seen_index`."""
+
+    schema: ClassVar[int] = 8
+
+    runs: tuple[str, ...]
+    seen_index: int
+    stop: bool
+
+
 class MoveRuns(Command, frozen=True, tag=19):
     """Switches waiting runs to their job's current definition, if its queue or handler differs.
 

@@ -12,7 +12,7 @@ from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import HostsAbsent, JoinHost, RemoveHost
 from tocsin_node.core.model import CHILDREN_MAX, Host, JobSpec, Missed, Origin, Run, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, covering, restores
 from tocsin_node.core.store.children import holder
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -153,14 +153,16 @@ def child_origin(state: State, parent: Run, host: Host, origin: Origin) -> Origi
     if missed is None or missed.from_ms >= (origin.covers_from_ms or 0):
         return origin
     state.roster.put(replace(host, missed=tuple(m for m in host.missed if m is not missed)))
-    return _covering(origin, missed)
+    return _covering(state, origin, missed)
 
 
 def _missed(host: Host, run: Run) -> Missed | None:
     return next((m for m in host.missed if (m.job, m.uid) == (run.job, run.uid)), None)
 
 
-def _covering(origin: Origin, missed: Missed) -> Origin:
+def _covering(state: State, origin: Origin, missed: Missed) -> Origin:
+    if restores.separates(state, missed.from_ms, origin.covers_to_ms or 0):
+        return origin  # The children that missed those times stay failed.
     from_ms = min(missed.from_ms, origin.covers_from_ms or 0)
     return replace(origin, covers_from_ms=from_ms, covers_count=origin.covers_count + missed.count)
 
@@ -185,6 +187,16 @@ def heir_of(state: State, run: Run) -> Run | None:
     return min(later, key=lambda other: other.nominal_time_ms or 0, default=None)
 
 
+def may_coalesce(state: State, run: Run) -> bool:
+    """Whether the next child on a host may run in place of this one."""
+    if (heir := heir_of(state, run)) is None:
+        return False
+    between = run.covers_to_ms or 0, heir.covers_from_ms or 0
+    if state.schema >= schemas.UNBROKEN_PERIODS and covering.has_gap(state, run.job, *between):
+        return False
+    return not restores.separates(state, run.covers_from_ms or 0, heir.covers_to_ms or 0)
+
+
 def hand_over(state: State, run: Run) -> None:
     """Makes the next child on a host cover the occurrences of a child that is about to end.
 
@@ -195,10 +207,11 @@ def hand_over(state: State, run: Run) -> None:
         return
     missed = Missed(run.job, run.uid, run.covers_from_ms or 0, run.covers_count)
     if (heir := heir_of(state, run)) is not None:
-        heir = replace(heir, origin=_covering(heir.origin, missed))
+        heir = replace(heir, origin=_covering(state, heir.origin, missed))
         put_run(state, changed(heir, revision=state.index))
     elif (host := state.roster.hosts.get((run.template.queue, child.host))) is not None:
-        if (old := _missed(host, run)) is not None:
+        old = _missed(host, run)
+        if old is not None and not restores.separates(state, old.from_ms, missed.from_ms):
             from_ms = min(old.from_ms, missed.from_ms)
             missed = replace(missed, from_ms=from_ms, count=old.count + missed.count)
         others = (m for m in host.missed if m.job != run.job and state.job(m.job) is not None)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, takewhile
 
-from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns
+from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns, SwitchTimeouts
 from tocsin_node.core.model import DAY_MS, SCHEDULED_CAUSES, Need, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.sharding import halts
@@ -22,17 +22,35 @@ UNMET = "upstream-unmet"  # the error kind that starts the `reason` of a run wit
 _CLOCK_CHANGE_MS = 3 * 3_600_000
 
 
-def timeout_ms(state: State, run: Run) -> int:
-    """The time at which a run stops waiting for its needs.
+def timeout_ms(state: State, run: Run, input_due_ms: int = 0) -> int:
+    """The time at which a run stops waiting for its needs, unless its timeout is stopped.
 
-    The wait counts from the due time of the newest occurrence that the run covers, or from a manual
-    retry if that is later.
+    The wait counts from the latest of the run's creation, its manual retry, the due time of the
+    newest occurrence that it covers, and `input_due_ms`. Past stops do not count.
     """
     origin = run.origin
     due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
     spec = state.jobs[run.job].template
     wait_ms = spec.needs_timeout_ms or run.template.needs_timeout_ms
-    return halts.after(state, run.job, max(due_ms, run.ready_time_ms), wait_ms)
+    from_ms = max(due_ms, origin.create_time_ms, run.ready_time_ms) + run.stage.timeout_stopped_ms
+    return halts.after(state, run.job, max(from_ms, input_due_ms), wait_ms)
+
+
+def switch_timeouts(state: State, command: SwitchTimeouts) -> Result:
+    """Stops or continues timeouts. planning/waits.py decides when."""
+    for name in command.runs:
+        run = _as_seen(state, name, command.seen_index)
+        if run is None or bool(since_ms := run.stage.timeout_stop_time_ms) == command.stop:
+            continue
+        if command.stop:
+            run = changed(run, timeout_stop_time_ms=state.time_ms, revision=state.index)
+        else:
+            sum_ms = run.stage.timeout_stopped_ms + state.time_ms - since_ms
+            run = changed(
+                run, timeout_stop_time_ms=0, timeout_stopped_ms=sum_ms, revision=state.index
+            )
+        put_run(state, run)
+    return Applied()
 
 
 def unmet_cause(run: Run) -> str:
@@ -47,6 +65,8 @@ def released(state: State, run: Run) -> Run:
         run,
         released_to_ms=run.covers_to_ms,
         ready_time_ms=max(run.ready_time_ms, state.time_ms),
+        timeout_stop_time_ms=0,
+        timeout_stopped_ms=0,
         revision=state.index,
     )
 

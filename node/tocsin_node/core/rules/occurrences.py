@@ -8,7 +8,6 @@ is applied. Each time is written to the job's ledger once.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
 
 import msgspec
 from msgspec.structs import replace
@@ -16,7 +15,6 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
-from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     Cause,
     Job,
@@ -30,7 +28,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, capacity, checks, overdue, runs
+from tocsin_node.core.rules import bulk, calendars, capacity, checks, covering, overdue, runs
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
@@ -185,15 +183,15 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
     own = state.index_of(job)
-    covering = _overlap(state, job, own, decision.due_time_ms) if own.active or own.pending else ""
-    if covering is None:
+    waiting = _overlap(state, job, own, decision.due_time_ms) if own.active or own.pending else ""
+    if waiting is None:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
         return 0
-    if covering:
-        _record_behind(state, job, decision, Outcome.COALESCED, run=covering)
-        _record(state, job, occurrence_ms, Outcome.COALESCED, run=covering)
-        run = state.runs[covering]
+    if waiting:
+        _record_behind(state, job, decision, Outcome.COALESCED, run=waiting)
+        _record(state, job, occurrence_ms, Outcome.COALESCED, run=waiting)
+        run = state.runs[waiting]
         count = run.covers_count + covered_count(decision)
         origin = replace(run.origin, covers_to_ms=occurrence_ms, covers_count=count)
         put_run(state, changed(replace(run, origin=origin), revision=state.index))
@@ -233,9 +231,9 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
     Returns:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
-    # Restore the creation order of the waiting runs here, so that `_covering` need not sort them
-    # for every occurrence.
-    if own.shuffled and state.schema >= schemas.STORED_ORDER:
+    # Restore the creation order of the waiting runs here, so that `covering.find` need not sort
+    # them for every occurrence.
+    if own.shuffled and schemas.STORED_ORDER <= state.schema < schemas.UNBROKEN_PERIODS:
         own.scheduled, own.shuffled = (
             dict.fromkeys(in_creation_order(state, own.scheduled)) or (),
             False,
@@ -245,9 +243,10 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
         # For an `each_host` job, the parent runs always use `queue_all`. The job's own overlap
         # policy applies to their children on each host.
         policy = Overlap.QUEUE_ALL
-    if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued < QUEUE_ALL_MAX):
+    reruns = own.pending_reruns if state.schema >= schemas.RERUNS_COVER_NOTHING else 0
+    if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued - reruns < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
-            return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
+            return covering.find(state, job, own, most=QUEUE_ALL_MAX) or ""
         return ""
     if policy is Overlap.SKIP:
         if not (own.active or queued):
@@ -256,8 +255,8 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
             state, job.name, due_ms, map(state.runs.__getitem__, own.active)
         ):
             return None
-    if (covering := _covering(state, job, own)) is not None:
-        return covering
+    if (waiting := covering.find(state, job, own)) is not None:
+        return waiting
     if policy is Overlap.CANCEL_RUNNING:
         for name in sorted(own.active):
             runs.cancel(state, state.runs[name], REPLACED)
@@ -271,35 +270,15 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
         return False
     if spec.is_each_host:
         return False
-    return _covering(state, job, own) is None and any(
-        each.occurrence_ms is not None and not _starts_too_late(state, job, each, now_ms)
-        for each in decisions
-    )
-
-
-def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
-    """Returns the name of the newest waiting run that can cover another occurrence, or None.
-
-    A run cannot cover one if it was triggered, was ever granted to a worker, or has a definition
-    that differs from the job's current one according to `same_execution`.
-
-    Args:
-        most: look only at this many of the newest runs.
-    """
-    newest_first: Iterable[str] = islice(reversed(own.scheduled), most)
-    if own.shuffled and state.schema >= schemas.STORED_ORDER:
-        newest_first = islice(reversed(in_creation_order(state, own.scheduled)), most)
-    elif own.shuffled:
-        newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
-    for name in newest_first:
-        run = state.runs[name]
-        if run.version == job.version or same_execution(state.spec_of(run), job.spec):
-            return name
-    return None
-
-
-def _place(state: State, name: str) -> tuple[int, str]:
-    return state.runs[name].nominal_time_ms or 0, name
+    is_covered = covering.find(state, job, own) is not None
+    for each in decisions:
+        is_dropped = each.occurrence_ms is not None and _starts_too_late(state, job, each, now_ms)
+        is_missed = each.behind_outcome is Outcome.MISSED and _covers_from_ms(each, 0)
+        if (is_dropped or is_missed) and state.schema >= schemas.UNBROKEN_PERIODS:
+            is_covered = False
+        if each.occurrence_ms is not None and not (is_dropped or is_covered):
+            return True
+    return False
 
 
 def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, RunProgress]:

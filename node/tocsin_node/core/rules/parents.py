@@ -259,10 +259,8 @@ def end_children(state: State, command: EndChildren) -> Result:
             and hosts.is_on_schedule(run)
             and state.schema >= schemas.COVERING_CHILDREN
         ):
-            if hosts.heir_of(state, run) is None:
-                # The later child that was to cover this child's occurrences no longer waits on this
-                # host, so keep this child and let it run.
-                continue
+            if not hosts.may_coalesce(state, run):
+                continue  # No later child can cover its occurrences any more, so let it run.
             _await_heir(state, run, run.origin.child)
         if command.hand_over:
             hosts.hand_over(state, run)

@@ -630,6 +630,8 @@ def anew(state: State, run: Run) -> Run:
         attempt_count=0,
         release_count=0,
         drain_count=0,
+        timeout_stop_time_ms=0,
+        timeout_stopped_ms=0,
         cancel_requested=False,
         reason="",
         end_time_ms=None,

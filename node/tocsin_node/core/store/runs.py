@@ -256,6 +256,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     own.namespace.waiting += 1
     own.pending = added(own.pending, name) if own.pending else alone
     origin = run.origin
+    if stage.hand_retry_count or origin.cause is _BACKFILL:
+        own.pending_reruns += run.is_rerun
     if (
         origin.nominal_time_ms is not None
         and origin.cause is not _BACKFILL
@@ -273,6 +275,8 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
     name = run.name
     del state.waiting[name]
     own.namespace.waiting -= 1
+    if own.pending_reruns:
+        own.pending_reruns -= run.is_rerun
     if len(own.pending) == 1:
         own.pending = own.scheduled = ()
         own.deferred = None

@@ -5,8 +5,11 @@ It also records when moves kept each namespace from starting runs.
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record
 
 Halt = tuple[int, int]  # start and end of a period in which a move stopped a namespace
@@ -28,6 +31,7 @@ class Manifest(Record, frozen=True):
     gates: int
     hosts: int
     operations: tuple[int, ...]  # ids of bulk operations and reruns
+    restore_time_ms: Annotated[int, Since(8)] = 0  # see rules/restores.py
 
 
 class Transfer(Record, frozen=True):

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
+from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import (
     FINAL_STATES,
     BulkOperation,
@@ -35,7 +36,7 @@ from tocsin_node.core.model import (
     WideKind,
     namespace_of,
 )
-from tocsin_node.core.rules import capacity, zones
+from tocsin_node.core.rules import capacity, restores, zones
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.snapshot import Encoder
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results
@@ -110,7 +111,7 @@ def export(state: State, namespaces: Collection[str]) -> Iterator[bytes]:
         yield _PAUSE
     if pending:
         yield bytes(pending)
-    yield msgspec.msgpack.encode(reader.manifest())
+    yield msgspec.msgpack.encode(trimmed(reader.manifest()))
 
 
 def operation_namespace(operation: BulkOperation) -> str:
@@ -175,6 +176,7 @@ class _Reader:
             self._counts.get("gates", 0),
             self._counts.get("hosts", 0),
             tuple(self._operations),
+            restores.time_ms(state),
         )
 
     def _bulk_operations(self) -> Iterator[bytes]:

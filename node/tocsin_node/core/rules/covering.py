@@ -1,0 +1,70 @@
+"""Chooses the waiting run that covers a new occurrence.
+
+Handlers read a run's times as one period, so that period must hold no time that the run does not
+cover, apart from those that a calendar excludes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+
+from tocsin_node.core import schemas
+from tocsin_node.core.job_traits import same_execution
+from tocsin_node.core.model import Job, Outcome, Range, Run, utc_name
+from tocsin_node.core.rules import restores
+from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import in_creation_order
+from tocsin_node.core.store.state import State
+
+_DROPPED = Outcome.MISSED, Outcome.SKIPPED
+
+
+def find(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
+    """Returns the name of the waiting run that can cover the job's next occurrence, or None.
+
+    Args:
+        most: before `UNBROKEN_PERIODS`, look only at this many of the newest runs.
+    """
+    if state.schema < schemas.UNBROKEN_PERIODS:
+        names = _waiting_newest_first(state, own, most)
+    elif own.scheduled and (last := next(_ranges_newest_first(state, job.name), None)):
+        name = last.run or f"{job.name}/{utc_name(last.to_ms)}"
+        names = [name] if name in own.scheduled else []
+    else:
+        return None
+    return next((name for name in names if _may_grow(state, job, state.runs[name])), None)
+
+
+def has_gap(state: State, job: str, after_ms: int, before_ms: int) -> bool:
+    """Whether a job missed or skipped a time between two others."""
+    for kept in _ranges_newest_first(state, job):
+        if kept.to_ms <= after_ms:
+            break
+        if kept.from_ms < before_ms and kept.outcome in _DROPPED:
+            return True
+    return False
+
+
+def _may_grow(state: State, job: Job, run: Run) -> bool:
+    if state.schema >= schemas.RERUNS_COVER_NOTHING and run.is_rerun:
+        return False
+    if 0 < (run.nominal_time_ms or 0) <= restores.time_ms(state):
+        return False
+    return run.version == job.version or same_execution(state.spec_of(run), job.spec)
+
+
+def _ranges_newest_first(state: State, job: str) -> Iterator[Range]:
+    ledger = state.ledger[job]
+    ranges = chain([ledger.range_at(ledger.to_ms)], reversed(ledger.older))
+    return (kept for kept in ranges if kept is not None and kept.reason != EXCLUDED)
+
+
+def _waiting_newest_first(state: State, own: RunIndex, most: int | None) -> Iterable[str]:
+    if own.shuffled and state.schema >= schemas.STORED_ORDER:
+        return islice(reversed(in_creation_order(state, own.scheduled)), most)
+    names = islice(reversed(own.scheduled), most)
+    if not own.shuffled:
+        return names
+    return sorted(names, key=lambda name: (state.runs[name].nominal_time_ms or 0, name))[::-1]
