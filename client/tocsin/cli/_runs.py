@@ -68,6 +68,7 @@ def print_run(run: Run) -> None:
             ("run", run.name),
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
+            *([("erased", "input and output, after limits.run_retention")] if run.erased else []),
             *([("why", run.state_reason)] if run.state_reason else []),
             *([("blocked by", run.blocked_by)] if run.blocked_by else []),
             ("cause", run.cause),

@@ -56,4 +56,5 @@ class RepairCalls(ServiceCalls):
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
         response = await self._pool.call(lambda s: s.jobs.RepairJob, request, within=self.timeout)
+        response.repair.repeated &= bool(request_id)
         return _convert.read(Repair, response.repair)

@@ -110,6 +110,13 @@ def backfill(
                 validate_only=True,
                 request_id=request_id,
             )
+            if counted.repeated:
+                _output.note(f"warning: this repeats request {request_id}, so no run was created")
+                if counted.total_count:
+                    _follow(settings, client, name, counted, wait=wait and not dry_run)
+                else:
+                    _show(settings, counted, "that backfill has ended, and is no longer recorded")
+                return
             _note_end(counted, to_time)
             if not again:
                 _note_unsuccessful(client, counted)
@@ -135,14 +142,21 @@ def backfill(
                 downstream=downstream,
                 request_id=request_id,
             )
-        causes: list[str] = []
-        while found is not None and (found.end_time is None or found.unfinished_count):
-            causes = note_blocked(client, name, causes)
-            if not wait:
-                break
-            _output.note(_words(found))
-            time.sleep(WATCH_EVERY_S)
-            found = client.get_backfill(name)
+        _follow(settings, client, name, found, wait=wait)
+
+
+def _follow(
+    settings: Settings, client: Client, name: str, found: Backfill | None, *, wait: bool
+) -> None:
+    """Prints a backfill, with `wait` after its runs have ended."""
+    causes: list[str] = []
+    while found is not None and (found.end_time is None or found.unfinished_count):
+        causes = note_blocked(client, name, causes)
+        if not wait:
+            break
+        _output.note(_words(found))
+        time.sleep(WATCH_EVERY_S)
+        found = client.get_backfill(name)
     if found is None:
         _output.note(f"no backfill found for {name}")
         return

@@ -230,14 +230,19 @@ def trigger(
                 env=env,
                 only=only or None,
             )
-        if run.due_time is not None and (at is not None or delay is not None):
+        if run.repeated:
+            _output.note(
+                f"warning: this repeats request {request_id}, so no run was created; its run is "
+                f"{run.state}. For a new run, use another --request-id"
+            )
+        if run.due_time and not run.end_time and (at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
         if needed := ", ".join(_needed_by(client, run.job)):
             _output.note(
                 f"warning: a triggered run does not wait for {needed}; "
                 "to run a scheduled time after its needs, use tocsin job backfill"
             )
-        if missing := missing_worker(client, run):
+        if not run.end_time and (missing := missing_worker(client, run)):
             _output.note(missing)
         if wait:
             _output.note(f"waiting for {run.name}")

@@ -261,7 +261,7 @@ def create_runs(state: State, change: int, job: Job, times: tuple[int, ...], aga
     """Creates a backfill's runs. `again` is the request id if `--again` was given, else ""."""
     for time_ms in times:
         run = reruns.backfill_run(state, job, time_ms, again, change)
-        old = state.runs.get(run.name)
+        old = reruns.earlier_run(state, run.name) if again else state.runs.get(run.name)
         if old is None:
             put_run(state, run)
         elif again:

@@ -29,7 +29,7 @@ from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import capacity, checks, needs, params
 from tocsin_node.core.store import out_of_date
-from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.runs import put_run, retire_run
 from tocsin_node.core.store.state import State
 
 # How many `Rerun` records a namespace keeps for backfills that have created all their runs.
@@ -178,7 +178,7 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
     rerun, end = state.reruns[change.id], min(part.created + command.count, part.count)
     for at in range(part.created, end):
         run = backfill_run(state, state.jobs[part.job], part.time_at(at), rerun.request, change.id)
-        if (old := state.runs.get(run.name)) is None:
+        if (old := earlier_run(state, run.name)) is None:
             put_run(state, run)
         else:
             reuse(state, change.id, old)
@@ -186,6 +186,15 @@ def rerun_times(state: State, command: RerunTimes) -> Result:
     state.reruns[change.id] = rerun.with_job(replace(rerun.of_job(part.job) or part, created=end))
     state.put_wide(replace(change, done=change.done + end - part.created))
     return Applied()
+
+
+def earlier_run(state: State, name: str) -> Run | None:
+    """The run that has a name which a backfill needs. An aged run is evicted to free the name."""
+    run = state.runs.get(name)
+    if run is not None and run.stage.extra and name not in state.families.children:
+        retire_run(state, name)
+        return None
+    return run
 
 
 def reuse(state: State, change: int, run: Run) -> None:

@@ -15,7 +15,7 @@ from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Command
-from tocsin_node.core.model import BulkOperation, Cause, Job, RunState, WideKind
+from tocsin_node.core.model import BulkOperation, Cause, Job, Run, RunState, WideKind
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import reruns
@@ -76,7 +76,9 @@ class Backfills(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(False, context)
         if (index := self._repeated(key)) is not None:
-            return job_pb2.BackfillJobResponse(backfill=self._progress(index, context.caller))
+            repeat = self._progress(index, context.caller)
+            repeat.job, repeat.repeated = name, True
+            return job_pb2.BackfillJobResponse(backfill=repeat)
         job = self._replica.state.job(name)
         if job is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
@@ -91,6 +93,8 @@ class Backfills(ServiceBase):
             await self._plan(job, times, plan, context)
         rerun = tuple(plan.jobs) if len(plan.jobs) > 1 else ()
         total = len(times) + sum(part.count for part in rerun[1:])
+        if again and (earlier := await self._earlier_runs(order, times, rerun[1:])):
+            return job_pb2.BackfillJobResponse(backfill=_repeat(order, rerun, earlier))
         if request.validate_only or not total:
             planned = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, total)
             counted = _proto(planned, rerun, unfinished=0)
@@ -105,6 +109,32 @@ class Backfills(ServiceBase):
         begun = self._progress(change, context.caller)
         begun.notes.extend(notes)
         return job_pb2.BackfillJobResponse(backfill=begun)
+
+    async def _earlier_runs(
+        self, order: Order, times: list[int], others: Sequence[RerunJob]
+    ) -> list[Run]:
+        """The runs of the `--again` backfill that this one repeats, once its id is forgotten.
+
+        Raises:
+            RequestError: runs of this id exist for some of the times, but not for exactly these.
+        """
+        state, pace = self._replica.state, self._slices.begin()
+        wanted = {order.job: set(times)}
+        wanted.update((part.job, set(map(part.time_at, range(part.count)))) for part in others)
+        found, suffix = list[Run](), f"~{order.again}"
+        for job in wanted:
+            async for names in pace.parts(list(state.runs_by_job.get(job, ()))):
+                runs = (state.runs.get(name) for name in names if name.endswith(suffix))
+                found += (r for r in runs if r and r.cause is Cause.BACKFILL and not r.stage.extra)
+        taken = [run for run in found if run.nominal_time_ms in wanted[run.job]]
+        if taken and not len(taken) == len(found) == sum(map(len, wanted.values())):
+            raise RequestError(
+                "REQUEST_ID_REUSED",
+                f"request id {order.again} was used by an earlier backfill, whose run "
+                f"{taken[0].name} is {taken[0].state}; use a new id",
+                detail={"subject": taken[0].name},
+            )
+        return taken
 
     def _left_out(self, job: Job, from_ms: int, to_ms: int | None, *, again: bool) -> Iterator[str]:
         """Yields a note for each stretch of requested past times that cannot be backfilled."""
@@ -247,6 +277,17 @@ class Backfills(ServiceBase):
             if not caller.sees(proto.downstream[at].job):
                 del proto.downstream[at]
         return proto
+
+
+def _repeat(order: Order, parts: Sequence[RerunJob], runs: list[Run]) -> job_pb2.Backfill:
+    """Describes an earlier backfill by its runs."""
+    ended = [run for run in runs if run.end_time_ms is not None]
+    change = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, len(runs), len(runs))
+    proto = _proto(change, parts, unfinished=len(runs) - len(ended))
+    proto.failed_count = sum(run.state is not RunState.SUCCEEDED for run in ended)
+    proto.repeated = True
+    _convert.put_time(proto.end_time, max(run.create_time_ms for run in runs))
+    return proto
 
 
 def _stored_failures(state: State, change: BulkOperation) -> int:

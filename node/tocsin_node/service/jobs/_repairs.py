@@ -57,7 +57,8 @@ class Repairs(ServiceBase):
                 raise admission.refuse_field("name", message, "a job with a schedule or `after`")
             survey = await self._survey(names, period, now_ms, context)
             response = job_pb2.RepairJobResponse(repair=_proto(job.name, survey))
-            if request.validate_only or self._repeated(key) is not None or not survey.run_count:
+            response.repair.repeated = not request.validate_only and self._repeated(key) is not None
+            if request.validate_only or response.repair.repeated or not survey.run_count:
                 return response
             self._require_schema(commands.BeginRepair.schema)
             runs = tuple(run for each in survey.jobs.values() for run in each.runs)

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import logging
 from collections.abc import AsyncIterable, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -24,6 +24,7 @@ from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Job, Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
+from tocsin_node.core.rules.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
@@ -48,6 +49,15 @@ log = logging.getLogger(__name__)
 Trigger = (
     job_pb2.TriggerJobRequest | job_pb2.TriggerJobLaterRequest | job_pb2.TriggerJobsRequest.Trigger
 )
+
+
+class _Repeat(NamedTuple):
+    """The answer to a trigger whose run an earlier request created."""
+
+    run: Run
+
+
+_Made = Run | _Repeat | RequestError
 
 
 class TriggerRouter(Protocol):
@@ -91,7 +101,7 @@ class Triggers(ServiceBase):
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
             raise made
-        return job_pb2.TriggerJobResponse(run=_convert.run(self._replica.state, made))
+        return job_pb2.TriggerJobResponse(run=self._shown(made))
 
     async def TriggerJobLater(  # noqa: N802
         self, request: job_pb2.TriggerJobLaterRequest, context: CallContext
@@ -103,7 +113,7 @@ class Triggers(ServiceBase):
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
             raise made
-        return job_pb2.TriggerJobLaterResponse(run=_convert.run(self._replica.state, made))
+        return job_pb2.TriggerJobLaterResponse(run=self._shown(made))
 
     async def TriggerJobs(  # noqa: N802
         self, request: job_pb2.TriggerJobsRequest, context: CallContext
@@ -236,7 +246,7 @@ class Triggers(ServiceBase):
         fields: Sequence[str],
         context: CallContext,
         tries: int = TRIES_MAX,
-    ) -> list[Run | RequestError]:
+    ) -> list[_Made]:
         """Returns the new run, or the error, for each trigger.
 
         Args:
@@ -245,7 +255,7 @@ class Triggers(ServiceBase):
         Raises:
             RaftError: the outcome of every trigger is unknown, unless the error says otherwise.
         """
-        made: list[Run | RequestError | None] = [None] * len(triggers)
+        made: list[_Made | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
         if any(each.params or each.args or each.env or _only(each) for each in triggers):
             # The input is validated against the job's definition, so the state must be current.
@@ -365,18 +375,38 @@ class Triggers(ServiceBase):
         faults.refuse_if_any()
         return replace(command, payload=payload, params=values, version=job.version)
 
-    def _run_or_error(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
+    def _run_or_error(self, command: commands.TriggerJob, result: Result) -> _Made:
         if isinstance(result, Rejected):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
             # The request is a repeat, and its run has since been evicted or deleted with its job.
             gone = f"{command.name}/manual-{command.request.id}"
-            return RequestError(
-                "RUN_NOT_FOUND", f"run {gone} is no longer kept", detail={"run": gone}
-            )
-        return result.value
+            message = f"run {gone} is no longer kept"
+            if result.repeated:
+                message = f"this request is a repeat, and its {message}"
+            return RequestError("RUN_NOT_FOUND", message, detail={"run": gone})
+        run = result.value
+        if not result.repeated:
+            return run
+        known = self._replica.state.requests.find(command.request)
+        if (known and known.digest == command.request.digest) or created_by(run, command):
+            return _Repeat(run)
+        message = (
+            f"request id {command.request.id} was used for a different request, whose run "
+            f"{run.name} is {run.state}; use a new id"
+        )
+        return status.of_rejected(
+            Rejected(Reason.REQUEST_ID_REUSED, message, {"subject": run.name})
+        )
 
-    def _add_results(self, results: Any, made: Iterable[Run | RequestError]) -> None:
+    def _shown(self, made: Run | _Repeat) -> run_pb2.Run:
+        if isinstance(made, Run):
+            return _convert.run(self._replica.state, made)
+        proto = _convert.run(self._replica.state, made.run)
+        proto.repeated = True
+        return proto
+
+    def _add_results(self, results: Any, made: Iterable[_Made]) -> None:
         """Appends each trigger's run or error to the results of a response.
 
         Runs of one job that were created together differ only in name, and copying the previous
@@ -388,6 +418,8 @@ class Triggers(ServiceBase):
             result = results.add()
             if isinstance(one, RequestError):
                 result.status.MergeFrom(status.to_status(one))
+            elif isinstance(one, _Repeat):
+                result.run.MergeFrom(self._shown(one))
             elif first is not None and said is not None and _is_like(one, first):
                 run = result.run
                 run.MergeFrom(said)

@@ -19,6 +19,8 @@ export async function call(rpc, body) {
   return answer;
 }
 
+export const pageOf = (run) => `/runs/${run.name}${run.repeated ? "?repeated=1" : ""}`;
+
 // The request fields that the dialog's options set.
 function chosen() {
   const fields = {};
@@ -50,10 +52,10 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   try {
-    const { run } = await call(rpc, { ...JSON.parse(body), ...fields });
+    const { run, repair, backfill } = await call(rpc, { ...JSON.parse(body), ...fields });
     document.dispatchEvent(new Event("saved"));
-    if (run || then) return location.assign(then || `/runs/${run.name}`);
-    toast(done);
+    if (run || then) return location.assign(then || pageOf(run));
+    toast((repair ?? backfill)?.repeated ? "An earlier try had already started this" : done);
     await refresh();
   } catch (error) {
     const dialog = button.closest("dialog");
@@ -96,9 +98,13 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];
+  const repeats = [];
   const apply = (box) =>
     call(rpc, { ...JSON.parse(body), ...fields, ...(noun === "run" ? { names: [box.value] } : { name: box.value }) }).then(
-      () => (box.checked = false),
+      ({ run }) => {
+        box.checked = false;
+        if (run?.repeated) repeats.push(`${box.value}: an earlier try had created its run, which is ${run.state.replace("RUN_STATE_", "")}`);
+      },
       (error) => errors.push(`${box.value}: ${error.message}`),
     );
   await Promise.all(boxes.map(apply));
@@ -107,7 +113,7 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
     toast([`${button.textContent} failed for ${counted(errors)}, still selected:`, ...errors.slice(0, 3)].join("\n"), "failed");
   } else {
     for (const box of selected()) box.checked = false;
-    toast(`${done} ${counted(boxes)}`);
+    toast([`${done} ${counted(boxes)}`, ...repeats.slice(0, 3)].join("\n"));
     refresh();
   }
   showSelection();

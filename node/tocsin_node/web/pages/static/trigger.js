@@ -1,5 +1,5 @@
 // The form that triggers a job with parameters, arguments or variables.
-import { call } from "./actions.js";
+import { call, pageOf } from "./actions.js";
 import { $, $$ } from "./common.js";
 import { invalidFields, problemsOf, showProblems } from "./forms.js";
 
@@ -44,7 +44,7 @@ export function startTrigger(form) {
     button.disabled = true;
     try {
       const { run } = await call("JobService/TriggerJob", bodyOf(form));
-      location.assign(`/runs/${run.name}`);
+      location.assign(pageOf(run));
     } catch (error) {
       showProblems(form, problemsOf(form, error.message));
     }
