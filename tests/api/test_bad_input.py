@@ -391,6 +391,7 @@ async def test_what_is_refused_at_once_does_not_enter_the_log(
         ("EndSessions", {"who": "somebody"}),
         ("PauseJob", {"name": "a/job"}),
         ("MoveRuns", {"name": "a/job"}),
+        ("DismissFailures", {"name": "a/job"}),
         ("CancelRuns", {"names": ["a/job/manual-a"]}),
     ],
 )

@@ -124,6 +124,7 @@ BOUNDS = {
     ),
     "rules.teams.STORED_TOKENS_MAX": Bound(3),
     "rules.teams.TOKENS_MAX": Bound(2),
+    "rules.unrepaired.PERIODS_MAX": Bound(1),
     "rules.zones.RULES_BYTES_MAX": Bound(4_096),
     "rules.zones.RULES_MAX": Bound(2),
     "rules.zones.ZONES_MAX": Bound(2),

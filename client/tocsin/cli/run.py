@@ -638,6 +638,13 @@ def _sweep(
             "matchedCount": str(result.matched_count),
             "changedCount": str(result.changed_count),
         }
+        if count := result.dropped_count:
+            data["droppedCount"] = str(count)
+            _output.note(
+                f"warning: the limits on history dropped {count} failed triggered "
+                f"run{'s' * (count != 1)}, which cannot be retried; see tocsin job list --filter "
+                "dropped_runs=true"
+            )
         if dry_run:
             data["matchedJobs"] = [
                 {"job": job, "runCount": str(count)} for job, count in result.matched_jobs.items()

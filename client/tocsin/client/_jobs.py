@@ -438,7 +438,8 @@ class JobCalls(RunCalls):
         Args:
             payload: Replaces the job's payload for this run. See `Job.json`.
             request_id: Names the run `manual-<request_id>`. For 24 hours, repeating the call with
-                the same ID creates no second run. Default: a random ID.
+                the same ID creates no second run, nor while the run is in the job's history. It
+                returns the first run, with `repeated` set. Default: a random ID.
             at: The run waits until this aware time, at most 366 days ahead. If the time has passed,
                 the run is due at once. `cancel_runs` cancels a waiting run.
             delay: The run waits this long: a timedelta, text such as `1h30m`, or seconds. At most
@@ -497,6 +498,8 @@ class JobCalls(RunCalls):
             run = await self._triggers.trigger(request, within=self.timeout)
         else:
             run = await trigger_later(self._pool, request, at, delay, within=self.timeout)
+        if not request_id:
+            run.repeated = False  # Only this call's own retry can have repeated a random ID.
         return AsyncTriggeredRun._read(run, self)
 
     async def trigger_many(
@@ -530,7 +533,11 @@ class JobCalls(RunCalls):
             await self._require_schema(6, "the params, args or env of a trigger")
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
-            return await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
+            done = await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
+            for result in () if request_id else done.results:
+                if result.run.repeated:  # by this call's own retry
+                    result.run.repeated = False
+            return done
 
         return await trigger_all(self, send, wanted, request_id_or_new(request_id))
 
@@ -720,6 +727,7 @@ class JobCalls(RunCalls):
             request.to_time.CopyFrom(_convert.timestamp(to_time))
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.BackfillJob, request, within=self.timeout)
+        response.backfill.repeated &= bool(request_id)
         return _convert.read(Backfill, response.backfill)
 
     async def get_backfill(self, name: str, *, stale_ok: bool = False) -> Backfill | None:

@@ -378,6 +378,7 @@ async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | No
             matched_count=response.matched_count,
             changed_count=response.changed_count,
             matched_jobs={each.job: each.run_count for each in response.matched_jobs},
+            dropped_count=getattr(response, "dropped_count", 0),
         )
         if not response.in_progress:
             return change

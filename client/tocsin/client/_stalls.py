@@ -1,21 +1,30 @@
-"""The `AsyncClient` methods that find stalled work and move stranded runs."""
+"""The `AsyncClient` methods that find stalled work, move stranded runs and dismiss failures."""
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from tocsin import _convert
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
+from tocsin.types import Job
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender")
+UNDONE_KINDS = ("unrepaired", "dropped_runs")
 SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
 
 class StallCalls(ServiceCalls):
     async def list_stalls(
-        self, parent: str = "", *, stale_ok: bool = False, notifications: bool = False
+        self,
+        parent: str = "",
+        *,
+        stale_ok: bool = False,
+        notifications: bool = False,
+        undone: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -23,6 +32,7 @@ class StallCalls(ServiceCalls):
             parent: A namespace. Default: all that the caller may view.
             notifications: Instead, list the failing jobs that no subscription watches, and the
                 subscriptions whose deliveries fail or have no worker.
+            undone: Instead, list the jobs with an `unrepaired_count` or a `dropped_run_count`.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -30,15 +40,48 @@ class StallCalls(ServiceCalls):
             ['queue default is paused']
         """
         request = job_pb2.ListStallsRequest(
-            parent=parent, stale_ok=stale_ok, notifications=notifications
+            parent=parent, stale_ok=stale_ok, notifications=notifications, undone=undone
         )
         for _ in range(SCAN_TRIES):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
             if found.HasField("scan_time"):
-                # An older leader ignores `notifications`, and returns its stalls.
-                own = (g for g in found.groups if (g.stall.kind in UNHEARD_KINDS) == notifications)
+                # An older leader ignores `notifications` and `undone`, and returns its stalls.
+                kinds = UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
+                own = (g for g in found.groups if not kinds or g.stall.kind in kinds)
                 return [_convert.read(StallGroup, group) for group in own]
         raise Unavailable("the node is still looking for stalled jobs; try again")
+
+    async def dismiss_failures(
+        self,
+        name: str,
+        from_time: datetime | None = None,
+        to_time: datetime | None = None,
+        *,
+        request_id: str | None = None,
+    ) -> Job:
+        """Stops listing a job's failed times as unrepaired, and returns the job.
+
+        The times stay failed, and one that fails again is listed again. Without a period, this also
+        resets the job's `dropped_run_count`. Needs release 0.5.0 on every node.
+
+        Args:
+            from_time, to_time: Nominal times, both inclusive. Default: all up to now.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.dismiss_failures("report").unrepaired_count
+            0
+        """
+        request = job_pb2.DismissFailuresRequest(
+            name=name,
+            from_time=None if from_time is None else _convert.timestamp(from_time),
+            to_time=None if to_time is None else _convert.timestamp(to_time),
+            request_id=request_id_or_new(request_id),
+        )
+        done = await self._pool.call(lambda s: s.jobs.DismissFailures, request, within=self.timeout)
+        return _convert.from_job(done.job)
 
     async def move_runs(self, name: str) -> int:
         """Moves waiting runs that have an earlier queue or handler to the job's current definition.

@@ -146,6 +146,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
                 _registered_method=True)
+        self.DismissFailures = channel.unary_unary(
+                '/tocsin.v1.JobService/DismissFailures',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.FromString,
+                _registered_method=True)
 
 
 class JobServiceServicer(object):
@@ -322,6 +327,14 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DismissFailures(self, request, context):
+        """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
+        do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_JobServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -434,6 +447,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.MoveRuns,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.SerializeToString,
+            ),
+            'DismissFailures': grpc.unary_unary_rpc_method_handler(
+                    servicer.DismissFailures,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1032,6 +1050,33 @@ class JobService(object):
             '/tocsin.v1.JobService/MoveRuns',
             tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DismissFailures(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/DismissFailures',
+            tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -106,6 +106,10 @@ class JobServiceStub:
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
     """
+    DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
+    """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
+    do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
+    """
 
 @_typing.type_check_only
 class JobServiceAsyncStub(JobServiceStub):
@@ -184,6 +188,10 @@ class JobServiceAsyncStub(JobServiceStub):
     MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+    """
+    DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
+    """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
+    do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
     """
 
 class JobServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -392,6 +400,16 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.MoveRunsResponse, _abc.Awaitable[_job_pb2.MoveRunsResponse]]:
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
         is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+        """
+
+    @_abc_1.abstractmethod
+    def DismissFailures(
+        self,
+        request: _job_pb2.DismissFailuresRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.DismissFailuresResponse, _abc.Awaitable[_job_pb2.DismissFailuresResponse]]:
+        """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
+        do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
         """
 
 def add_JobServiceServicer_to_server(servicer: JobServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -61,6 +61,7 @@ from tocsin_node.core.command import (
     DeleteGate,
     DeleteJob,
     DiscardArrival,
+    DismissFailures,
     EnableAuth,
     EndBackfill,
     EndChildren,
@@ -149,6 +150,7 @@ from tocsin_node.core.rules import (
     runs,
     sign_ins,
     stranded,
+    unrepaired,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -312,6 +314,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AdvanceFence: fences.advance,
     RetryRuns: runs.retry_runs,
     MoveRuns: stranded.move_runs,
+    DismissFailures: unrepaired.dismiss,
     RescheduleRun: reschedule.reschedule_run,
     AdvanceParent: parents.advance,
     EndChildren: parents.end_children,

@@ -141,6 +141,9 @@ class Metrics:
         self._dead_letters = gauge("dead_letters", "Retained runs in the FAILED state.")
         self._alerts = gauge("alerts", "Jobs that have not succeeded in time or cannot be planned.")
         self._dropped_events = gauge("dropped_events", "Events dropped for existing subscriptions.")
+        self._dropped_runs = gauge(
+            "dropped_runs", "Failed triggered runs that were dropped, until they are dismissed."
+        )
         self._stored, self._stored_limit = (
             Gauge(name, text, ["kind"], registry=registry)
             for name, text in (
@@ -330,6 +333,7 @@ class Metrics:
             self._stored_limit.labels(kind).set(most)
         self._alerts.set(state.alerts.count())
         self._dropped_events.set(sum(each.count for each in state.dropped_events.values()))
+        self._dropped_runs.set(sum(each.count for each in state.dropped_runs.values()))
         for kind, alarms in self._replica.alarms.by_kind(leads=leads).items():
             self._alarms.labels(kind).set(len(alarms))
         load = self._load() if leads else Load(0, 0, 0, None)

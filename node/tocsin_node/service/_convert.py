@@ -42,7 +42,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     idempotency_key,
 )
-from tocsin_node.core.rules import children, silence
+from tocsin_node.core.rules import children, silence, unrepaired
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
@@ -118,6 +118,10 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         proto.last_run, proto.last_run_state = last.name, RUN_STATE[last.state]
         put_time(proto.last_run_time, last.end_time_ms)
     proto.dead_letter_count = dead_letter_count(state, stored.name)
+    if (times := unrepaired.of(state, stored)) is not None:
+        proto.unrepaired_count = min(times.time_count, 2**31 - 1)
+        put_time(proto.first_unrepaired_time, times.first_ms)
+        put_time(proto.last_unrepaired_time, times.last_ms)
     if (dropped := state.dropped_runs.get(stored.name)) is not None:
         proto.dropped_run_count = dropped.count
         put_time(proto.last_dropped_run_time, dropped.time_ms)

@@ -35,11 +35,15 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     JobSpec,
+    Origin,
     Run,
+    RunProgress,
     RunState,
     ScopeLimits,
     namespace_of,
+    new_run,
 )
+from tocsin_node.core.rules import unrepaired
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 
@@ -84,7 +88,7 @@ RUN_TERMS = (
 )
 JOB_TERMS = (
     "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
-    "finished, alert, dead_letters or subscription with =true or =false"
+    "finished, alert, dead_letters, dropped_runs, unrepaired or subscription with =true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -96,6 +100,15 @@ class RunFilter:
     with_children: bool = False  # child runs match only if the filter has a term about children
     parent: str = ""  # a run's name; if set, only the children of that run match
     reads_params: bool = False
+    general_tests: tuple[RunTest, ...] = ()  # those that need only a run's job, cause and state
+
+    def may_match_dropped(self, job: Job) -> bool:
+        """Whether a failed triggered run of a job could have matched before it was dropped."""
+        origin = Origin(Cause.TRIGGER, None, 0, 0, 0)
+        run = new_run(job, job.name, origin, RunProgress(0, RunState.FAILED))
+        return not self.with_children and all(
+            test(run, job.template) for test in self.general_tests
+        )
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
         if run.origin.child is not None and not self.with_children:
@@ -137,6 +150,7 @@ def run_filter(
     """
     tests, words, with_children, parent = [], set(), False, ""
     terms = _terms(text, faults, RUN_TERMS)
+    general = []
     for term in terms:
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
             with_children = True
@@ -150,9 +164,12 @@ def run_filter(
             tests.append(_param_test(term, operates))
         elif (test := _run_test(term, faults)) is not None:
             tests.append(test)
+            if term.key in ("job", "namespace", "queue", "handler", "cause", "state", LABEL):
+                general.append(test)
     if words:
         tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
-    return RunFilter(tuple(tests), with_children, parent, any(each.key == PARAM for each in terms))
+    reads_params = any(each.key == PARAM for each in terms)
+    return RunFilter(tuple(tests), with_children, parent, reads_params, tuple(general))
 
 
 def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
@@ -305,6 +322,8 @@ _JOB_FLAGS: Mapping[str, JobTest] = {
     "finished": lambda job, state: job.finished,
     "alert": lambda job, state: state.alerts.has(job.name),
     "dead_letters": lambda job, state: dead_letter_count(state, job.name) > 0,
+    "dropped_runs": lambda job, state: job.name in state.dropped_runs,
+    "unrepaired": lambda job, state: unrepaired.of(state, job) is not None,
 }
 
 

@@ -182,6 +182,16 @@ class Sweeps:
             await pace.pause_if_expired()
         return found
 
+    async def dropped_count(self, sweep: SweepRequest) -> int:
+        """How many runs that a retry could have matched are no longer kept."""
+        state, count = self._replica.state, 0
+        async for part in self._slices.begin().parts(list(state.dropped_runs.values())):
+            for dropped in part:
+                job = state.job(dropped.job)
+                if job and sweep.parent.holds(job.name) and sweep.filter.may_match_dropped(job):
+                    count += dropped.count
+        return count
+
     def _candidates(self, sweep: SweepRequest) -> Iterator[str]:
         state = self._replica.state
         if sweep.parent.job:

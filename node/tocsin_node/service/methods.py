@@ -144,6 +144,7 @@ _ROWS = (
         p.of_parent,
     ),
     Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/DismissFailures", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
     Method(
         "RunService/ListRuns",

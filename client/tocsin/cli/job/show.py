@@ -26,7 +26,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli.job import _stalls
+from tocsin.cli.job import _stalls, dismiss
 from tocsin.cli.job._summary import (
     shown_after,
     shown_next,
@@ -88,7 +88,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         [
             Column("JOB", lambda job: job.name),
             Column("SCHEDULE", shown_starts),
-            Column("RESULT", lambda job: job.last_run_state or "-"),
+            Column("RESULT", dismiss.shown_result),
             Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
             Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
@@ -107,6 +107,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
     )
     if settings.output in ("table", "wide"):
         _stalls.note_blocked(jobs)
+        dismiss.note_unrepaired(jobs)
 
 
 @click.command(short_help="Show a job.")
@@ -176,6 +177,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
                 if job.dead_letter_count
                 else []
             ),
+            *dismiss.undone_fields(job),
             ("handler", job.handler),
             ("payload", _shown_payload(job)),
             ("queue", job.queue),

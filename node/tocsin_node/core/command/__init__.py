@@ -78,6 +78,7 @@ from tocsin_node.core.command.runs import (
     AdvanceParent,
     CancelRuns,
     Complete,
+    DismissFailures,
     EndChildren,
     Expire,
     FailUnmet,
@@ -151,6 +152,7 @@ AnyCommand = (
     | RetryRuns
     | MoveRuns
     | RescheduleRun
+    | DismissFailures
     | AdvanceParent
     | EndChildren
     | JoinHost

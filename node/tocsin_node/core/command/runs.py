@@ -217,3 +217,14 @@ class RescheduleRun(Command, frozen=True, tag=210):
     name: str
     delay_ms: int
     at_time_ms: int
+
+
+class DismissFailures(Command, frozen=True, tag=247):
+    """Stops listing a job's failed nominal times in a period; see rules/unrepaired.py."""
+
+    schema: ClassVar[int] = 8
+
+    request: RequestKey
+    name: str
+    from_ms: int | None  # inclusive; None: no limit
+    to_ms: int | None

@@ -61,6 +61,7 @@ from tocsin_node.core.rules import (
     overdue,
     params,
     reruns,
+    unrepaired,
 )
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sharding import anchors
@@ -698,6 +699,8 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
             reruns.run_ended(state, run)
     elif run.job in state.retention.results:
         first_run_ended(state, run)
+    if run.stage.state is _FAILED and run.job in state.dismissed:
+        unrepaired.run_failed(state, run)
     if state.dependants and not run.origin.only:
         dependants.start(state, run)
     if state.subscriptions and counts:

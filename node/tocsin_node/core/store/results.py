@@ -83,7 +83,7 @@ class ResultReader:
     def for_ranges(self) -> Callable[[int, Range], RunState | None]:
         """Returns a faster version of `at`, which also takes the ledger range of the time."""
         state, name = self._state, self._job.name
-        looked_up = {state.runs[run].nominal_time_ms for run in state.runs_by_job.get(name, ())}
+        looked_up = {run.nominal_time_ms for run in state.ordinary_runs(name)}
         looked_up.update(state.retention.of(name).times())
         floor_ms, unknown_ms = self.floor_ms(), state.retention.of(name).unknown_ms
         covering: dict[str, RunState | None] = {}
@@ -120,10 +120,11 @@ def is_forgotten(state: State, job: Job, time_ms: int) -> bool:
     return job.anchor_time_ms < time_ms <= state.ledger[job.name].floor_ms
 
 
-def failed_times(state: State, name: str) -> list[int]:
+def failed_times(state: State, name: str, *, beyond_ledger: bool = False) -> list[int]:
     """The nominal times of a job whose last run to end failed, oldest first.
 
-    A run that covers several times is listed once. Times that the ledger has dropped are left out.
+    A run that covers several times is listed once. Times that the ledger has dropped are left out,
+    unless `beyond_ledger` is set.
     """
     runs = map(state.runs.__getitem__, state.failed.get(name, ()))
     own = (run for run in runs if run.cause is not Cause.CHILD and not _is_again(run))
@@ -131,7 +132,7 @@ def failed_times(state: State, name: str) -> list[int]:
     known = (run for run in own if (run.nominal_time_ms or 0) > stored.unknown_ms)
     results = {run.nominal_time_ms: run.state for run in known}
     results.update(stored.results().items())
-    floor_ms = state.ledger[name].floor_ms
+    floor_ms = -1 if beyond_ledger else state.ledger[name].floor_ms
     failed = (time_ms for time_ms, result in results.items() if result is RunState.FAILED)
     return sorted(time_ms for time_ms in failed if time_ms is not None and time_ms > floor_ms)
 

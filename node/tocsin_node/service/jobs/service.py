@@ -61,6 +61,7 @@ class JobService:
 
         self.ListStalls = stalls.ListStalls
         self.MoveRuns = stalls.MoveRuns
+        self.DismissFailures = stalls.DismissFailures
 
         preview = JobPreview(replica, slices)
         self.PreviewFireTimes = preview.PreviewFireTimes

@@ -109,7 +109,7 @@ class Summary:
 
     def _error(self, run: Run | EvictedRun) -> tuple[str, str]:
         if isinstance(run, EvictedRun):
-            return "unknown", "the run is no longer kept"
+            return "run-evicted", "the run is no longer kept"
         kind, message = children.error_of(run)[0], ""
         failure = children.first_failure(self._state, run)
         if attempt := failure[1] if failure else next(reversed(run.attempts), None):

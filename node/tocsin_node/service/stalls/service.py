@@ -1,4 +1,4 @@
-"""The RPCs of JobService that list blocked jobs, and move runs off an old queue or handler."""
+"""The RPCs of JobService that list blocked and undone work, move runs and dismiss failures."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tocsin_node.core import command as commands
 from tocsin_node.core.rules.stranded import is_outdated
 from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.replica import Replica
+from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._sweeps import SLICE_RUNS
 from tocsin_node.service.access.caller import Caller, Role
@@ -22,6 +23,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
+from tocsin_node.service.stalls import undone
 from tocsin_node.service.stalls.survey import StallScan
 from tocsin_node.service.stalls.unheard import UnheardScan
 
@@ -55,6 +57,9 @@ class Stalls(ServiceBase):
 
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
+            if request.undone:
+                pace = self._slices.begin()
+                return await undone.scan(self._replica.state, now_ms, caller, namespace, pace)
             if request.notifications:
                 diagnosis = self.diagnosis(caller)
                 unheard = UnheardScan(self._replica.state, now_ms, diagnosis, caller, namespace)
@@ -67,8 +72,31 @@ class Stalls(ServiceBase):
                 await time_slice.pause_if_expired()
             return survey.response()
 
-        key = namespace, caller.roles, caller.closed, request.stale_ok, request.notifications
+        options = request.stale_ok, request.notifications, request.undone
+        key = namespace, caller.roles, caller.closed, options
         return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
+
+    async def DismissFailures(  # noqa: N802
+        self, request: job_pb2.DismissFailuresRequest, context: CallContext
+    ) -> job_pb2.DismissFailuresResponse:
+        faults, from_ms, to_ms = Violations(), None, None
+        name = admission.job_name(request.name, "name", faults)
+        if request.HasField("from_time"):
+            from_ms = admission.time_ms(request.from_time, "from_time", faults)
+        if request.HasField("to_time"):
+            to_ms = admission.time_ms(request.to_time, "to_time", faults)
+            if to_ms < (from_ms or 0) and not faults.found:
+                faults.add("to_time", "got a time before from_time")
+        key = self._key(
+            context, "DismissFailures", request.request_id, faults, name, from_ms, to_ms
+        )
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        require_job(self._replica.state, name)
+        self._require_schema(commands.DismissFailures.schema)
+        await self._execute(commands.DismissFailures(key, name, from_ms, to_ms), context)
+        state = self._replica.state
+        return job_pb2.DismissFailuresResponse(job=_convert.job(state, require_job(state, name)))
 
     async def MoveRuns(  # noqa: N802
         self, request: job_pb2.MoveRunsRequest, context: CallContext

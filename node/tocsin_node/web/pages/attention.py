@@ -82,6 +82,17 @@ def unheard(summary: Summary, groups: Sequence[Stalled], reported: Collection[st
     return Unheard(unwatched & failing, others)
 
 
+def undone(summary: Summary, groups: Sequence[Stalled]) -> list[job_pb2.Stall]:
+    """Leaves out the only unrepaired time of a job that is listed as failing."""
+    failing = {_job_of(run) for group in summary.failures for run in group.runs}
+    return [
+        stall
+        for stall in (group.stall for group in groups if group.jobs)
+        if stall.kind == "dropped_runs"
+        or (stall.kind == "unrepaired" and stall.run_count > (stall.subject in failing))
+    ]
+
+
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:
     """Joins the stalls of a queue that has no worker at all, which are reported by handler."""
     found: list[Stalled] = []

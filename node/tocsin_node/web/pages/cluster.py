@@ -76,12 +76,14 @@ async def list_workers(view: View) -> list[worker_pb2.Worker]:
 
 
 async def list_stalls(
-    view: View, namespace: str = "", *, notifications: bool = False
+    view: View, namespace: str = "", *, notifications: bool = False, undone: bool = False
 ) -> list[job_pb2.ListStallsResponse.Group]:
     if not (view.has("viewer") or view.has("monitor")):
         return []
     try:
-        request = job_pb2.ListStallsRequest(parent=namespace, notifications=notifications)
+        request = job_pb2.ListStallsRequest(
+            parent=namespace, notifications=notifications, undone=undone
+        )
         return list((await view.get(request)).groups)
     except ApiError as error:
         if error.reason:

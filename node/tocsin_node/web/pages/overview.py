@@ -20,12 +20,13 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, workers, alarms, stalls, groups = await asyncio.gather(
+    summary, workers, alarms, stalls, groups, undone = await asyncio.gather(
         view.scan(request),
         list_workers(view),
         _alarms(view),
         list_stalls(view, request.parent),
         list_stalls(view, request.parent, notifications=True),
+        list_stalls(view, request.parent, undone=True),
     )
     reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
     unheard = attention.unheard(summary, groups, reported)
@@ -49,6 +50,7 @@ async def overview(view: View) -> Response:
         alarms=alarms,
         listed=listed,
         unheard=unheard,
+        undone=attention.undone(summary, undone),
     )
 
 

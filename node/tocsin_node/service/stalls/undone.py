@@ -1,0 +1,88 @@
+"""Lists failed work that is still undone: unrepaired times, and dropped triggered runs."""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Iterator
+
+from tocsin.v1 import job_pb2
+from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.rules import unrepaired
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.needs import time_text
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
+
+# By kind, the message and the fix for a caller who may see counts but no job names.
+_UNNAMED = {
+    "unrepaired": ("pipelines have unrepaired times", "tocsin job list --filter unrepaired=true"),
+    "dropped_runs": (
+        "failed triggered runs were dropped",
+        "tocsin job list --filter dropped_runs=true",
+    ),
+}
+
+
+async def scan(
+    state: State, now_ms: int, caller: Caller, namespace: str, pace: TimeSlice
+) -> job_pb2.ListStallsResponse:
+    response, groups, unnamed = job_pb2.ListStallsResponse(), list[Group](), dict[str, Group]()
+    for name in _candidates(state):
+        await pace.pause_if_expired()
+        job = state.job(name)
+        if not (job and namespace in ("", namespace_of(name)) and caller.sees_counts(name)):
+            continue
+        stalls = list(_of_job(state, job))
+        response.job_count += bool(stalls)
+        for stall in stalls:
+            if caller.sees(name):
+                insort(groups, Group(stall=stall, job_count=1, jobs=[name]), key=order)
+                del groups[GROUPS_SHOWN:]
+            else:
+                message, fix = _UNNAMED[stall.kind]
+                empty = Group(stall=job_pb2.Stall(kind=stall.kind, message=message, fix=fix))
+                group = unnamed.setdefault(stall.kind, empty)
+                group.job_count += 1
+                group.stall.run_count += stall.run_count
+    response.groups.extend(sorted([*groups, *unnamed.values()], key=order)[:GROUPS_SHOWN])
+    put_time(response.scan_time, now_ms)
+    return response
+
+
+def _candidates(state: State) -> Iterator[str]:
+    """Yields each job that has a record of a failure, or "" in place of a job that it repeats."""
+    seen = set[str]()
+    for table in state.failed, state.retention.results, state.dropped_runs:
+        for name in list(table):
+            yield "" if name in seen else name
+            seen.add(name)
+
+
+def _of_job(state: State, job: Job) -> Iterator[job_pb2.Stall]:
+    if (times := unrepaired.of(state, job)) is not None:
+        first, last, count = time_text(times.first_ms), time_text(times.last_ms), times.time_count
+        which = f"time: {first}" if count == 1 else f"times, from {first} to {last}"
+        stall = job_pb2.Stall(
+            kind="unrepaired",
+            subject=job.name,
+            message=f"job {job.name} has {count} unrepaired {which}",
+            fix=f"tocsin job repair {job.name} --from {first} --to {last}",
+            run_count=count,
+            repairs_failure=True,
+        )
+        put_time(stall.repair_from_time, times.first_ms)
+        put_time(stall.repair_to_time, times.last_ms)
+        yield stall
+    if (dropped := state.dropped_runs.get(job.name)) is not None:
+        runs = f"{dropped.count} failed triggered run{'s' * (dropped.count != 1)}"
+        stall = job_pb2.Stall(
+            kind="dropped_runs",
+            subject=job.name,
+            message=f"job {job.name} lost {runs} to the limits on history",
+            fix=f"trigger that work again if it is needed, then: tocsin job dismiss {job.name}",
+            run_count=dropped.count,
+        )
+        put_time(stall.since_time, dropped.time_ms)
+        yield stall

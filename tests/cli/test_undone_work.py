@@ -1,0 +1,152 @@
+"""Failed work stays in view until it is done or dismissed, and a repeat says that it is one."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.cli.test_repair import tocsin  # noqa: F401
+from tocsin import After, Job, Param, RetryPolicy, Trigger
+from tocsin.errors import InvalidArgument, NotFound
+
+# ruff: noqa: F811
+
+ONCE = RetryPolicy(max_attempts=1)
+
+
+def day(number, month=3):
+    return datetime(2027, month, number, 1, tzinfo=UTC)
+
+
+@pytest.fixture
+def forget_ids(tocsin):
+    """Lets the cluster forget all IDs, and returns a client that has not sent them."""
+
+    def forget():
+        tocsin.advance("26h")
+        other.create_job(Job(name="another-write", handler="h"))
+        tocsin.client = other
+        return other
+
+    with tocsin.cluster.sync_client() as other:
+        yield forget
+
+
+def test_a_repeated_trigger_says_so_with_the_state_of_its_run(tocsin):
+    tocsin.client.create_job(Job(name="remind", handler="h"))
+    line = "job trigger remind --delay 2h --request-id order-7"
+    assert "repeat" not in tocsin(line).stderr
+    tocsin("run cancel remind/manual-order-7")
+    again = tocsin(line)
+    assert (again.exit_code, again.stdout) == (0, "default/remind/manual-order-7\n")
+    assert "repeat" in again.stderr
+    assert "CANCELLED" in again.stderr
+    assert "due at" not in again.stderr
+    assert json.loads(tocsin(f"{line} -o json").stdout)["repeated"] is True
+
+
+REQUESTS = [{}, {"payload": b"{}"}, {"delay": "3d"}, {"delay": "4d"}, {"args": {"n": 1}}]
+
+
+@pytest.mark.parametrize("params", [[], [Param("p", default="x")]])
+@pytest.mark.parametrize("first", REQUESTS)
+def test_a_forgotten_id_returns_its_run_only_for_the_same_request(
+    tocsin, forget_ids, first, params
+):
+    client = tocsin.client
+    client.create_job(Job(name="remind", handler="h", payload=Job.json(n=0), params=params))
+    run = client.trigger("remind", request_id="id", **first)
+    assert not run.repeated
+    if "delay" in first:
+        client.reschedule_run(run.name, delay="9d")
+    client.update_job("remind", payload=Job.json(n=0, m=0))
+    client = forget_ids()
+    for other in (each for each in REQUESTS if each != first):
+        with pytest.raises(InvalidArgument) as raised:
+            client.trigger("remind", request_id="id", **other)
+        assert raised.value.reason == "REQUEST_ID_REUSED"
+    assert client.trigger("remind", request_id="id", **first).repeated
+
+
+def test_a_batch_marks_each_repeat(tocsin, forget_ids):
+    client = tocsin.client
+    client.create_job(Job(name="j", handler="h"))
+    client.trigger_many(["j", "j"], request_id="b")
+    client = forget_ids()
+    runs = client.trigger_many(["j", Trigger("j", b"{}"), "j"], request_id="b")
+    assert [run.repeated for run in runs] == [True, False]
+    assert [each.reason for each in runs.refused] == ["REQUEST_ID_REUSED"]
+
+
+def test_a_backfill_never_takes_the_runs_of_another_request(tocsin, forget_ids):
+    tocsin.job("solo")
+
+    def again(first, last):
+        return tocsin.client.backfill(
+            "solo", day(first, 2), day(last, 2), again=True, request_id="x"
+        )
+
+    assert [again(1, 2).repeated for _ in range(2)] == [False, True]
+    forget_ids()
+    line = "job backfill solo --again --from 2027-02-01 --through 2027-02-02 --request-id x --wait"
+    assert "repeat" in tocsin(line).stderr
+    with pytest.raises(InvalidArgument) as raised:
+        again(2, 3)
+    assert raised.value.reason == "REQUEST_ID_REUSED"
+    assert not again(5, 6).repeated
+
+
+def test_a_repeated_repair_says_so(tocsin):
+    tocsin.job("solo", 5)
+    tocsin.advance("6d")
+    repairs = [tocsin.client.repair("solo", day(5), request_id="x") for _ in range(2)]
+    assert [each.repeated for each in repairs] == [False, True]
+
+
+def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
+    client = tocsin.client
+    for name, keep_runs in ("mail", 2), ("sms", 0):
+        client.create_job(Job(name=name, handler="step", retry_policy=ONCE, keep_runs=keep_runs))
+        client.trigger_many([name] * 5)
+    tocsin.advance("1m")
+    assert "3 failed triggered runs" in tocsin("job get mail").stdout
+    assert "3 failed triggered runs" in tocsin("run retry --filter state=FAILED --dry-run").stderr
+    for filter_, count in ("job=mail", 3), ("job=sms", 0), ("state=CANCELLED", 0), ("queue=q", 0):
+        assert client.retry_matching(filter_, validate_only=True).dropped_count == count
+    assert undone(client)["default/mail"] == ("dropped_runs", 3)
+    assert tocsin("job dismiss mail").exit_code == 0
+    assert "default/mail" not in undone(client)
+    with pytest.raises(NotFound):
+        client.dismiss_failures("typo")
+
+
+def undone(client, parent=""):
+    stalls = (group.stall for group in client.list_stalls(parent, undone=True))
+    return {stall.subject: (stall.kind, stall.run_count) for stall in stalls}
+
+
+def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsin):
+    client = tocsin.client
+    tocsin.job("p/alone", 29)
+    tocsin.job("p/extract", 28, keep_runs=1)
+    broken = Job.json(broken=[29, 30, 31])
+    fields = {"after": [After("p/extract")], "retry_policy": ONCE, "keep_runs": 1}
+    client.create_job(Job(name="p/load", handler="step", payload=broken, **fields))
+    tocsin.advance("33d")
+    tocsin.job("p/extract")
+    assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 3)}
+    assert "SUCCEEDED, 3 unrepaired" in tocsin("job list").stdout
+    assert "tocsin job repair p/load --from 2027-03-29T01:00:00Z" in tocsin("job get p/load").stdout
+    assert [job.name for job in client.list_jobs("p", filter="unrepaired=false")] == ["p/alone"]
+
+    assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0
+    job = client.get_job("p/load")
+    assert (job.unrepaired_count, job.last_unrepaired_time) == (1, day(29))
+    client.repair("p/load", day(31), day(31))  # A dismissed time that fails again is listed again.
+    tocsin.advance("1m")
+    client.update_job("p/load", payload=Job.json(broken=[]))
+    tocsin.advance("40d")
+    assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 2)}
+    for group in client.list_stalls("p", undone=True):
+        tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes")
+    assert undone(client, "p") == {}
