@@ -211,7 +211,7 @@ TABLES = (
         "evicted",
         tuple[str, int],
         lambda state: state.retention.evicted.items(),
-        lambda state, row: state.retention.note_eviction(*row),
+        lambda state, row: state.retention.evicted.update([row]),
     ),
     Table("shelved", tuple[int, int], _shelved, _load_shelved),
     _shelf_table("finished", "spared"),

@@ -161,7 +161,8 @@ def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> No
 
 def _evicted(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
     """Records the source's evictions, so that a watch resumed on this shard learns of them."""
-    snapshot.load_section(state, name, rows)
+    for row in rows:
+        state.retention.note_eviction(*row)
     state.feed.dropped_revision = max(state.feed.dropped_revision, *(row[1] for row in rows))
 
 
