@@ -1,6 +1,7 @@
 """Tests can lower every fixed bound of `core/`, and see when it is crossed."""
 
 import ast
+import functools
 import importlib
 from fnmatch import fnmatchcase
 
@@ -11,10 +12,13 @@ from tocsin_node.core.store.sorted_ints import SortedInts
 from tocsin_node.leader import job_cleaner
 
 
+@functools.cache
 def modules():
+    found = []
     for path in sorted((ROOT / "core").rglob("*.py")):
         name = ".".join(path.relative_to(ROOT / "core").with_suffix("").parts)
-        yield name.removesuffix(".__init__"), ast.parse(path.read_text())
+        found.append((name.removesuffix(".__init__"), ast.parse(path.read_text())))
+    return found
 
 
 def numbers():
@@ -35,6 +39,23 @@ def test_every_number_is_a_bound_that_tests_lower_or_is_exempt():
     assert set(found).difference(*exempt.values()) == set(BOUNDS), "see tests/support/bounds.py"
     assert [pattern for pattern, names in exempt.items() if not names] == []
     assert [name for name, bound in BOUNDS.items() if bound.low >= found[name]] == []
+
+
+def limiting_operands(node):
+    if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("min", "islice", "deque")):
+        return [*node.args, *(each.value for each in node.keywords)]
+    return list(ast.iter_child_nodes(node)) if isinstance(node, ast.Compare | ast.Slice) else []
+
+
+def test_no_bound_is_a_bare_number():
+    found = [
+        f"{module}: {ast.unparse(node)}"
+        for module, tree in modules()
+        for node in ast.walk(tree)
+        for operand in limiting_operands(node)
+        if (text := ast.unparse(operand).lstrip("-")).isdecimal() and int(text) > 4
+    ]
+    assert found == ["batch: count < 16"]  # MessagePack's format for short arrays
 
 
 def test_a_bound_is_lowered_where_it_was_imported_and_is_put_back():

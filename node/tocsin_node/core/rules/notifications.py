@@ -58,6 +58,7 @@ WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no fur
 OUTBOX_MAX = 10_000  # the most events that a shard queues for sending to the home shard
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
+_FIRST_LINE_CHARS_MAX = 128  # how much of its first line a shortened message keeps
 
 _CUT = "[...] "
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
@@ -276,7 +277,7 @@ def _event_error(state: State, message: str) -> str:
     """
     if state.schema < schemas.EVENT_DETAILS or len(message) <= ERROR_CHARS_MAX:
         return message[:ERROR_CHARS_MAX]
-    head = message[:128].partition("\n")[0] + "\n[...]\n"
+    head = message[:_FIRST_LINE_CHARS_MAX].partition("\n")[0] + "\n[...]\n"
     tail = message[len(head) - ERROR_CHARS_MAX :]
     whole_lines = tail.partition("\n")[2]
     return head + (whole_lines if 2 * len(whole_lines) >= len(tail) else tail)

@@ -21,6 +21,7 @@ from tocsin_node.core.model import JobSpec, Origin, Param, Run
 # The payload of these handlers is not a JSON object of function arguments.
 BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})
 _BRACKETS_MAX = 500
+_NUMBER_CHARS_MAX = 100
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -96,7 +97,9 @@ def _typed(kind: str, text: str) -> str | float | None:
     if kind == "INTEGER":
         return int(text) if _INTEGER.fullmatch(text) and abs(int(text)) < 2**53 else None
     if kind == "NUMBER":
-        if len(text) > 100 or not _NUMBER.fullmatch(text) or not math.isfinite(float(text)):
+        if len(text) > _NUMBER_CHARS_MAX:
+            return None
+        if not _NUMBER.fullmatch(text) or not math.isfinite(float(text)):
             return None
         return int(text) if _INTEGER.fullmatch(text) else float(text)
     if kind == "BOOLEAN":

@@ -25,6 +25,8 @@ from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ranking import Holder, Ranking
 
+FRONT_MIN = 8  # the fewest keys that are cached
+
 
 def front_size(count: int) -> int:
     """Returns how many of the first keys to cache, for a dict of `count` keys used as a queue.
@@ -32,7 +34,7 @@ def front_size(count: int) -> int:
     To find a dict's first key, CPython scans past the slots of all keys deleted before it. Reading
     several keys at once pays for that scan less often.
     """
-    return 8 + count // 256
+    return FRONT_MIN + count // 256
 
 
 class Shelf(Holder):
