@@ -7,8 +7,18 @@ from msgspec.structs import replace
 
 from tests.support.machine import NAME, Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.model import DAY_MS, AttemptOutcome, ByteLimits, Overlap, RunState
+from tocsin_node.core.model import (
+    DAY_MS,
+    AttemptOutcome,
+    ByteLimits,
+    Event,
+    EventKind,
+    Notify,
+    Overlap,
+    RunState,
+)
 from tocsin_node.core.result import Reason
+from tocsin_node.core.rules import late_events
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.last_runs import last_finished
 
@@ -213,3 +223,22 @@ def test_every_failure_is_stored_or_counted_and_a_restored_replica_agrees(seed):
     state = live.state
     assert state.last_runs == state.dropped_runs == state.failed == state.extras.undone == {}
     assert (state.usage.payload_bytes, state.extras.bytes.total) == (0, 0)
+
+
+def test_a_summary_keeps_its_interval_after_the_previous_one_is_evicted():
+    m = machine(NAME, finished_runs=1)
+    m.create("default/mail", every_s=0, notify=Notify((EventKind.DEAD_LETTER,), summary_ms=DAY_MS))
+    ran(m)
+    end(m, names(m, "default/mail")[0], fails=False)
+    ran(m, fails=False)
+    assert names(m, "default/mail") == []
+    ran(m)
+    assert [run.due_time_ms for run in m.runs("default/mail")] == [m.now_ms + DAY_MS]
+
+
+def test_an_evicted_success_still_settles_a_withheld_overdue_event():
+    m = machine(NAME, "default/other", finished_runs=1)
+    event = Event(EventKind.OVERDUE, NAME, 0, "", m.state.index, m.now_ms)
+    assert late_events._current(m.state, event) == event
+    ran(m, fails=False), ran(m, "default/other", fails=False)
+    assert (names(m), late_events._current(m.state, event)) == ([], None)

@@ -201,14 +201,14 @@ class _Upstream:
         self._reader, self._ledger = ResultReader(state, job), state.ledger[job.name]
         self._runs = [
             run
-            for run in map(state.runs.__getitem__, state.runs_by_job.get(job.name, ()))
+            for run in state.ordinary_runs(job.name)
             if run.stage.state is not RunState.SUCCEEDED and run.origin.cause in SCHEDULED_CAUSES
         ]
         stored = state.retention.results.get(job.name)
         # The times whose result may differ from that of their neighbours.
         own = {run.nominal_time_ms or 0 for run in self._runs}
         if (floor_ms := self._ledger.floor_ms) > job.anchor_time_ms:
-            times = (state.runs[run].nominal_time_ms for run in state.runs_by_job.get(job.name, ()))
+            times = (run.nominal_time_ms for run in state.ordinary_runs(job.name))
             own.update(time_ms for time_ms in times if time_ms and time_ms <= floor_ms)
         self._special = sorted(own.union(stored.times() if stored else ()))
         self._queued = reruns.queued(state, job)
@@ -371,7 +371,7 @@ class _Upstream:
     def _backfilled(self, after_ms: int, until_ms: int) -> Iterator[int]:
         """The times of a period that have a stored backfill run."""
         state = self._state
-        for run in map(state.runs.__getitem__, state.runs_by_job.get(self._job.name, ())):
+        for run in state.ordinary_runs(self._job.name):
             if run.cause is Cause.BACKFILL and after_ms < (run.nominal_time_ms or 0) <= until_ms:
                 yield run.nominal_time_ms or 0
 

@@ -11,7 +11,7 @@ From schema 7, all the runs of a job that a pause delayed raise only one event b
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin_node.core import schemas
@@ -28,6 +28,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, notifications, silence
+from tocsin_node.core.store.runs import in_creation_order
 from tocsin_node.core.store.state import State
 
 _SKIPPED_BY = {
@@ -144,7 +145,10 @@ def _unfinished(state: State, job: Job) -> Iterator[Run]:
     """Yields the job's unfinished runs to which `finish_within` applies, oldest first."""
     if (own := state.run_indexes.get(job.name)) is None or not job.template.finish_within_ms:
         return
-    for name in islice(own.runs, len(own.done) + len(own.failed) + _SEARCHED_MAX):
+    names: Iterable[str] = islice(own.runs, len(own.done) + len(own.failed) + _SEARCHED_MAX)
+    if job.name in state.extras.undone:  # `own.runs` may begin with very many finished runs
+        names = in_creation_order(state, (*own.active, *own.pending))[:_SEARCHED_MAX]
+    for name in names:
         run = state.runs[name]
         is_watched = run.template.finish_within_ms and run.cause in _WATCHED_CAUSES
         if is_watched and not (run.stage.hand_retry_count or checks.ended(run)):

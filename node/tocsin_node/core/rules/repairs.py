@@ -186,8 +186,7 @@ def _advance(state: State, change: BulkOperation, part: RerunJob, count: int) ->
 def _run_again(state: State, rerun: Rerun, part: RerunJob, times: tuple[int, ...]) -> None:
     """Retries the last run of each time if it was unsuccessful, and otherwise creates a run."""
     last: dict[int, Run] = {}
-    for name in state.runs_by_job.get(part.job, ()) if times else ():
-        run = state.runs[name]
+    for run in state.ordinary_runs(part.job) if times else ():
         if run.cause in SCHEDULED_CAUSES and checks.ended(run):
             for time_ms in reruns.times_of(state, part, run, times[0], times[-1]):
                 last[time_ms] = max(last.get(time_ms, run), run, key=_end)

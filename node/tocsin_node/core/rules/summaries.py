@@ -57,7 +57,9 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     """When a new run of the subscription is due."""
     run = _newest(state, subscription)
     if run is None:
-        return state.time_ms
+        # If the previous run was evicted, count from its end, because its due time is unknown.
+        ends = (last.end_time_ms for last in state.last_runs.get(subscription.name, ()))
+        return max(state.time_ms, max(ends, default=-interval_ms) + interval_ms)
     # If the subscription's newest run could not take the event but is not due yet, make the new run
     # due at the same time, or one interval from now if that is sooner.
     if run.due_time_ms > state.time_ms:

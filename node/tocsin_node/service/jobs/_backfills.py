@@ -77,7 +77,9 @@ class Backfills(ServiceBase):
         await self._fresh(False, context)
         if (index := self._repeated(key)) is not None:
             repeat = self._progress(index, context.caller)
-            repeat.job, repeat.repeated = name, True
+            if index not in self._replica.state.wide:
+                repeat = _unrecorded(self._replica.state, name) or repeat
+            repeat.id, repeat.job, repeat.repeated = index, name, True
             return job_pb2.BackfillJobResponse(backfill=repeat)
         job = self._replica.state.job(name)
         if job is None:
@@ -94,7 +96,9 @@ class Backfills(ServiceBase):
         rerun = tuple(plan.jobs) if len(plan.jobs) > 1 else ()
         total = len(times) + sum(part.count for part in rerun[1:])
         if again and (earlier := await self._earlier_runs(order, times, rerun[1:])):
-            return job_pb2.BackfillJobResponse(backfill=_repeat(order, rerun, earlier))
+            repeat = _of_runs(order, rerun, earlier)
+            repeat.repeated = True
+            return job_pb2.BackfillJobResponse(backfill=repeat)
         if request.validate_only or not total:
             planned = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, total)
             counted = _proto(planned, rerun, unfinished=0)
@@ -261,7 +265,9 @@ class Backfills(ServiceBase):
         if self._replica.state.job(name) is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
         change = rules.of_job(self._replica.state, name, over=True)
-        return None if change is None else self._progress(change.id, caller)
+        if change is None:
+            return _unrecorded(self._replica.state, name)
+        return self._progress(change.id, caller)
 
     def _progress(self, id_: int, caller: Caller) -> job_pb2.Backfill:
         change = self._replica.state.wide.get(id_)
@@ -279,13 +285,19 @@ class Backfills(ServiceBase):
         return proto
 
 
-def _repeat(order: Order, parts: Sequence[RerunJob], runs: list[Run]) -> job_pb2.Backfill:
+def _unrecorded(state: State, name: str) -> job_pb2.Backfill | None:
+    """Describes the unfinished runs of a job's backfills whose records were dropped, if any."""
+    runs = [state.runs[run] for run in rules.unfinished(state, name)]
+    times = [run.nominal_time_ms or 0 for run in runs]
+    return _of_runs(Order(name, min(times), max(times), 0, ""), (), runs) if runs else None
+
+
+def _of_runs(order: Order, parts: Sequence[RerunJob], runs: list[Run]) -> job_pb2.Backfill:
     """Describes an earlier backfill by its runs."""
     ended = [run for run in runs if run.end_time_ms is not None]
     change = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, len(runs), len(runs))
     proto = _proto(change, parts, unfinished=len(runs) - len(ended))
     proto.failed_count = sum(run.state is not RunState.SUCCEEDED for run in ended)
-    proto.repeated = True
     _convert.put_time(proto.end_time, max(run.create_time_ms for run in runs))
     return proto
 
