@@ -57,3 +57,7 @@ def stall_repair(fix: str, message: str) -> tuple[str, str, bool] | None:
 
 def is_shard_removed(message: str, shard: int) -> bool:
     return f"shard {shard} was removed" in message
+
+
+def is_deferred(state_reason: str) -> bool:
+    return state_reason.startswith("triggered for later")

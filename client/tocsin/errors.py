@@ -145,6 +145,7 @@ class ApiError(TocsinError):
         message: A description of the error. Its wording can change between releases.
         metadata: Details that depend on the reason, such as `current_etag`.
         field: The path of the invalid field, such as `job.schedules[0].cron`, or None.
+        violations: The path and the problem of each invalid field, up to 16.
         hint: A suggested remedy, or None.
         request_id: The ID with which the write can safely be repeated, or None.
         may_have_taken_effect: A try of this write had an unknown outcome, so the write may have
@@ -169,12 +170,14 @@ class ApiError(TocsinError):
         field: str | None = None,
         hint: str | None = None,
         request_id: str | None = None,
+        violations: Sequence[tuple[str, str]] = (),
     ) -> None:
         super().__init__(message)
         self.message = message
         self.reason = reason
         self.metadata: Mapping[str, str] = dict(metadata or {})
         self.field = field
+        self.violations = tuple(violations)
         self.hint = hint
         self.request_id = request_id
 

@@ -249,7 +249,9 @@ def test_only_what_concerns_the_cluster_hints_at_how_to_name_it() -> None:
 
 
 def test_a_job_that_exists_gets_one_answer(tocsin: Tocsin, client: FakeClient) -> None:
-    client.error = errors.AlreadyExists("job default/x exists; apply it instead to change it")
+    client.error = errors.AlreadyExists(
+        "job default/x is there, so apply it", reason="JOB_EXISTS", metadata={"job": "default/x"}
+    )
     result = tocsin("job", "create", "x", "--command", "a")
     assert result.stderr.splitlines() == [
         "error: job default/x exists",

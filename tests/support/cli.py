@@ -226,7 +226,11 @@ class FakeClient:
     def get_job(self, name: str, *, stale_ok: bool = False) -> Job:
         self._note("get_job", name, stale_ok=stale_ok)
         if self._full(name) not in self.jobs:
-            raise NotFound(f"no job {self._full(name)}", reason="JOB_NOT_FOUND")
+            raise NotFound(
+                f"no job {self._full(name)}",
+                reason="JOB_NOT_FOUND",
+                metadata={"job": self._full(name)},
+            )
         return self.jobs[self._full(name)]
 
     def list_jobs(

@@ -62,6 +62,7 @@ def from_run(message: run_pb2.Run) -> Run:
         awaits_needs=message.awaits_needs,
         blocked_by=message.blocked_by,
         outdated=message.outdated,
+        deferred=message.deferred,
         erased=message.erased,
         repeated=message.repeated,
         uncounted_drains_left=message.uncounted_drains_left,

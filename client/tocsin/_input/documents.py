@@ -56,6 +56,10 @@ class DocumentError(ValueError):
         super().__init__(str(self.fault))
 
 
+class BadSyntax(DocumentError):
+    """The text is neither YAML nor JSON."""
+
+
 def read(text: str) -> tuple[Tree, list[Fault]]:
     """Reads a file with one document. Returns what could be read, and every fault."""
     found = read_document(text)
@@ -134,15 +138,15 @@ def _parsers(text: str) -> Iterator[Iterator[Any]]:
 
 def _syntax_error(text: str, error: Exception | None) -> DocumentError:
     if isinstance(error, json.JSONDecodeError):
-        return DocumentError(f"invalid JSON: {error.msg}, column {error.colno}", error.lineno)
+        return BadSyntax(f"invalid JSON: {error.msg}, column {error.colno}", error.lineno)
     if isinstance(error, yaml.reader.ReaderError):
         line = text.count("\n", 0, text.find(chr(error.character))) + 1
-        return DocumentError(f"invalid YAML: remove the character U+{error.character:04X}", line)
+        return BadSyntax(f"invalid YAML: remove the character U+{error.character:04X}", line)
     if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
-        return DocumentError(f"invalid YAML: {error}", 0)
+        return BadSyntax(f"invalid YAML: {error}", 0)
     if space := re.search(r"(?m)(?:^ *-?|:)\xa0", text[: error.problem_mark.index + 2]):
         line = text.count("\n", 0, space.start()) + 1
-        return DocumentError("invalid YAML: replace the non-breaking space with a space", line)
+        return BadSyntax("invalid YAML: replace the non-breaking space with a space", line)
     scanning = isinstance(error, yaml.scanner.ScannerError)
     mark = (error.context_mark if scanning else None) or error.problem_mark
     before = text[text.rfind("\n", 0, mark.index) + 1 : mark.index][-200:]
@@ -154,7 +158,7 @@ def _syntax_error(text: str, error: Exception | None) -> DocumentError:
             fix = f"check the brackets, or {fix}"
     else:
         fix = f"check the indentation, brackets and the space after each colon; {_QUOTE}"
-    return DocumentError(f"invalid YAML: {error.problem}; {fix}", mark.line + 1)
+    return BadSyntax(f"invalid YAML: {error.problem}; {fix}", mark.line + 1)
 
 
 class _Composer:
@@ -277,7 +281,7 @@ class _Composer:
                 own[name] = value
             elif name in own:
                 message = f"got the key again after line {own[name].line}, expected it once"
-                self._fault(message, key.line, name)
+                self._fault(message, key.line, name, is_repeat=True)
             else:
                 own[name] = value
         if has_template and not own and not merged:
@@ -321,9 +325,11 @@ class _Composer:
             limit = f"{self._aliased_max:,} values for a file of this size"
             raise DocumentError(f"aliases expand too far; the limit is {limit}", line)
 
-    def _fault(self, message: str, line: int, key: str = "") -> None:
+    def _fault(self, message: str, line: int, key: str = "", *, is_repeat: bool = False) -> None:
         if len(self._faults) <= self._faults_max:
-            self._faults.append(Fault(self._where(key), message, line))
+            self._faults.append(
+                Fault(self._where(key), message, line, "repeated key" if is_repeat else "")
+            )
 
     def _where(self, key: str = "") -> str:
         path = ""

@@ -7,6 +7,7 @@ import functools
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from typing import Literal
 
 Tree = str | None | list["Tree"] | dict[str, "Tree"]
 
@@ -30,6 +31,8 @@ class Fault:
     path: str  # such as nodes[1].api; empty for the whole file
     message: str
     line: int = field(default=0, compare=False)  # from 1; 0 if unknown
+    # Set for the faults that a caller handles in its own way.
+    kind: Literal["", "cycle", "repeated key"] = field(default="", compare=False)
 
     def __str__(self) -> str:
         text = f"{self.path}: {self.message}" if self.path else self.message

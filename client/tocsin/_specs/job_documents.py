@@ -64,7 +64,8 @@ _KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field
     "start_time": ("start",),
     "end_time": ("end",),
 }
-_API_PATH = re.compile(r"\bjob\.(?:schedules\[(\d+)\]\.?)?([\w.]*)(\[[^:]*)?(?=: )")
+_API_PATH = re.compile(r"\bjob\.(?:schedules\[(\d+)\]\.?)?([\w.]*)(\[[^:]*)?")
+_PATH_IN_MESSAGE = re.compile(f"{_API_PATH.pattern}(?=: )")
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _NOT_FINITE = re.compile(r"NaN|[+-]?Infinity|[+-]?\.(?i:inf|nan)")
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
@@ -98,18 +99,25 @@ class Document:
         """Replaces the API paths in an error from the cluster with the file's keys and lines."""
 
         def written(match: re.Match[str]) -> str:
-            parent, kind = "", ""
-            schedules = list(_schedule_paths(self.node, ""))
-            if match[1] and int(match[1]) < len(schedules):
-                parent, kind = schedules[int(match[1])]
-            keys = _KEYS_BY_API_FIELD.get(match[2], (match[2],))
-            for key in (kind,) if kind and match[2] in _SCHEDULE_KINDS else (*keys, kind):
-                path, node = self.node.find(join(parent, key) + (match[3] or ""))
-                if key and node is not self.node.find(parent)[1]:
-                    return f"line {node.line}, {path}"
-            return f"line {self.node.line}, {keys[0]}"
+            path, line = self.place_of(match[0])
+            return f"line {line}, {path}"
 
-        return _API_PATH.sub(written, message)
+        return _PATH_IN_MESSAGE.sub(written, message)
+
+    def place_of(self, api_path: str) -> tuple[str, int]:
+        """The file's key and line for the path of a field in the API. Line 0 if it has none."""
+        if (match := _API_PATH.fullmatch(api_path)) is None:
+            return api_path.removeprefix("job."), 0
+        parent, kind = "", ""
+        schedules = list(_schedule_paths(self.node, ""))
+        if match[1] and int(match[1]) < len(schedules):
+            parent, kind = schedules[int(match[1])]
+        keys = _KEYS_BY_API_FIELD.get(match[2], (match[2],))
+        for key in (kind,) if kind and match[2] in _SCHEDULE_KINDS else (*keys, kind):
+            path, node = self.node.find(join(parent, key) + (match[3] or ""))
+            if key and node is not self.node.find(parent)[1]:
+                return path, node.line
+        return keys[0], self.node.line
 
 
 def _schedule_paths(node: Node, path: str) -> Iterator[tuple[str, str]]:
@@ -282,7 +290,7 @@ def _cycles(circular: Mapping[str, Document]) -> Iterator[Fault]:
             name = next(other for other in comes_after(circular[name].job) if other in circular)
         if name in path:
             cycle = [*path[path.index(name) :], name]
-            yield Fault(circular[name].where, f"dependency cycle: {_chain(cycle)}")
+            yield Fault(circular[name].where, f"dependency cycle: {_chain(cycle)}", kind="cycle")
 
 
 def _chain(names: Sequence[str]) -> str:

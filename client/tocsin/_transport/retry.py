@@ -68,6 +68,7 @@ class Failure:
     field_path: str | None = None
     hint: str | None = None
     superseded: bool = False
+    violations: tuple[tuple[str, str], ...] = ()
 
     @property
     def may_have_taken_effect(self) -> bool:
@@ -84,6 +85,7 @@ class Failure:
             reason=self.reason,
             metadata=self.metadata,
             field=self.field_path,
+            violations=self.violations,
             hint=self.hint,
             request_id=request_id,
         )

@@ -53,8 +53,8 @@ def check_host(config: Config, node_id: str) -> tuple[list[str], list[str], Disk
     )
 
 
-def data_problems(config: Config, node_id: str) -> list[str]:
-    """Why a founder would refuse to start on its empty data directory."""
+def data_problems(config: Config, node_id: str) -> list[tuple[str, str]]:
+    """Why a founder would refuse to start on its empty data directory, and the fix."""
     from tocsin_node.clock import HostClock
     from tocsin_node.raft.errors import StartRefused
     from tocsin_node.recovery import founding
@@ -63,7 +63,7 @@ def data_problems(config: Config, node_id: str) -> list[str]:
         if node_id in config.founder_ids:
             founding.check(config, node_id, now_ms=HostClock().wall_ms())
     except StartRefused as error:
-        return [str(error)]
+        return [(error.problem, error.fix)]
     return []
 
 

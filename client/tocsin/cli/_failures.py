@@ -64,10 +64,12 @@ def explained(error: Exception) -> tuple[str, str, int]:
         message = error.message or error.reason or type(error).__name__
         if error.field and error.field not in message:
             message = f"{error.field}: {message}"
-        if isinstance(error, errors.AlreadyExists):
-            message = message.partition("; ")[0]  # the rest is a hint for API callers
+        if error.reason == "JOB_EXISTS" and "job" in error.metadata:
+            message = (
+                f"job {error.metadata['job']} exists"  # without the node's advice for programs
+            )
         hint = _HINTS_BY_REASON.get(error.reason) or error.hint or _first(_HINTS, error, "")
-        if error.hint and error.hint.startswith("did you mean"):
+        if error.hint and "similar" in error.metadata:
             hint = error.hint
         if error.reason == "QUOTA_EXCEEDED" and "limit" in error.metadata:
             hint = error.hint or _FULL_LIMIT_HINT

@@ -127,5 +127,6 @@ def check_namespace(client: Client, namespace: str, *, stale: bool = False) -> N
         raise NotFound(
             f"no job in namespace {namespace}",
             reason="JOB_NOT_FOUND",
+            metadata={"namespace": namespace},
             hint="tocsin job list shows all jobs; tocsin job get shows one",
         )

@@ -19,14 +19,15 @@ if TYPE_CHECKING:
 
 SUGGESTED_MAX = 3
 
-_MISSING = re.compile(r"no (job in namespace|job|calendar) ([\w./-]+)")
+# By reason, the metadata keys that can hold the missing name.
+_KINDS = {"JOB_NOT_FOUND": ("job", "namespace"), "CALENDAR_NOT_FOUND": ("calendar",)}
 _ROLE_IN_DEFAULT = re.compile(r"(viewer|operator|editor):default")
 
 
 def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> None:
     """Sets the hint of an error about a name, if the caller can see similar names."""
-    if isinstance(error, NotFound) and (missing := _MISSING.fullmatch(error.message)):
-        kind, name = missing.groups()
+    if isinstance(error, NotFound) and (missing := _missing(error)):
+        kind, name = missing
     elif isinstance(error, NotAllowed) and _ROLE_IN_DEFAULT.fullmatch(
         error.metadata.get("role", "")
     ):
@@ -45,7 +46,14 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
             found = [each for each in names if each.partition("/")[2] in bare]
             found = [each for each in found if not each.startswith("default/")]
         if found:
-            error.hint = f"did you mean {' or '.join(found[:SUGGESTED_MAX])}?"
+            similar = " or ".join(found[:SUGGESTED_MAX])
+            error.hint = f"did you mean {similar}?"
+            error.metadata = {**error.metadata, "similar": similar}
+
+
+def _missing(error: NotFound) -> tuple[str, str] | None:
+    kinds = (kind for kind in _KINDS.get(error.reason, ()) if kind in error.metadata)
+    return next(((kind, error.metadata[kind]) for kind in kinds), None)
 
 
 def _names(client: Client, kind: str, name: str) -> list[str]:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from tocsin import _convert
+from tocsin import _convert, _older_messages
 from tocsin.client._base import ServiceCalls
 from tocsin.errors import (
     DeadlineExceeded,
@@ -76,7 +76,10 @@ class ShardCalls(ServiceCalls):
             try:
                 added = await self._pool.call(each_try, request, within=within)
             except FailedPrecondition as error:
-                if is_recorded or f"shard {request.id} was removed" not in error.message:
+                is_removed = "removed_shard" in error.metadata or _older_messages.is_shard_removed(
+                    error.message, request.id
+                )
+                if is_recorded or not is_removed:
                     raise
                 request.id += 1  # removed shards are not listed, and keep their IDs
                 continue

@@ -168,6 +168,8 @@ class Run:
         max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
         awaits_needs: It is pending because it waits for `Job.needs`.
         outdated: It has not succeeded, and an edit has since changed what its job's runs do.
+        deferred: It was triggered for a later time, which has not come yet. Set by `get_run` and
+            `list_runs`.
         blocked_by: If it waits for its needs, or failed for them, the failed or cancelled run that
             is the root cause. Only `get_run` sets it, and only if the caller may view that run.
         parent: For a child, the name of its parent; otherwise empty.
@@ -234,6 +236,7 @@ class Run:
     only: tuple[str, ...] = ()
     blocked_by: str = field(default="", compare=False)
     outdated: bool = field(default=False, compare=False)
+    deferred: bool = field(default=False, compare=False)
     erased: bool = False
     repeated: bool = field(default=False, compare=False)
 

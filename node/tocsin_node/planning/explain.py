@@ -73,7 +73,7 @@ class Step:
         kind: version, clock-change, exclusion, decision, term, run, grant, attempt, refused, end,
             wait, none.
         token: the fencing token, if the step concerns a lease.
-        error: an attempt's stored error message. The API appends a summary of it to `text`.
+        error, error_kind: an attempt's stored error. The API appends it to `text` for operators.
     """
 
     kind: str
@@ -82,6 +82,7 @@ class Step:
     time_ms: int | None = None
     token: int = 0
     error: str = ""
+    error_kind: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -410,12 +411,12 @@ def _attempt_steps(attempt: Attempt) -> Iterator[Step]:
     text = f"granted to worker {attempt.worker_id} as attempt {attempt.number}"
     yield Step("grant", text, token, attempt.start_time_ms, token)
     text = f"attempt {attempt.number} {_ATTEMPT_WORDS[attempt.outcome]}"
-    if attempt.error_kind and attempt.outcome is AttemptOutcome.LEASE_EXPIRED:
+    kind = attempt.error_kind
+    if kind and attempt.outcome is AttemptOutcome.LEASE_EXPIRED:
         text = f"attempt {attempt.number} was given up because its handler did not stop"
-    elif attempt.error_kind:
-        text += f": {attempt.error_kind}"
+        kind = ""
     error = attempt.error_message
-    yield Step("attempt", text, attempt.end_index, attempt.end_time_ms, token, error)
+    yield Step("attempt", text, attempt.end_index, attempt.end_time_ms, token, error, kind)
 
 
 def _end_step(run: Run) -> Step:

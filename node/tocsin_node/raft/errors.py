@@ -121,6 +121,10 @@ class ChangeRefused(RaftError):
 class StartRefused(RaftError):
     """The node must not start; the message is one line with the reason and the fix."""
 
+    def __init__(self, problem: str, fix: str = "") -> None:
+        super().__init__(f"{problem}: {fix}" if fix else problem)
+        self.problem, self.fix = problem, fix
+
 
 class NodeRemoved(StartRefused):
     """This node has been removed from the cluster, and the removal is committed."""

@@ -29,10 +29,11 @@ def check(config: Config, node_id: str, *, now_ms: int) -> None:
     else:
         return
     raise StartRefused(
-        f"data folder {folder} has no data, and {reason}: check that its disk is mounted. If a"
+        f"data folder {folder} has no data, and {reason}",
+        "check that its disk is mounted. If a"
         " majority of the nodes still has its data, start this node once with --rejoin; if not,"
         " run tocsin restore on every node. To create an empty cluster, start each founder once"
-        " with --new-cluster"
+        " with --new-cluster",
     )
 
 

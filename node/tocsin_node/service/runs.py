@@ -482,7 +482,10 @@ class RunService(ServiceBase):
         progress = 0.0
         if run.state is RunState.LEASED:
             progress = self._dispatcher.progress.get(run.name, 0.0)
-        return _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
+        proto = _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
+        if run.state is RunState.PENDING and run.origin.is_deferred:
+            proto.deferred = run.ready_time_ms > self._replica.clock.now_ms()
+        return proto
 
     # -- watch ---------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from tocsin.shards import Move, MoveState, ShardState
 from tocsin.types import AttemptOutcome
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.sharding import HOME
+from tocsin_node.shards.moving.survey import STEPS
 from tocsin_node.verify.cluster import DrillFailed
 from tocsin_node.verify.drill import Drill, Planned, Scenario
 from tocsin_node.verify.history import Answer, Execution, History, Overlap
@@ -32,8 +33,6 @@ JOBS = tuple(
     )
 )
 IDLE_JOBS = 300  # in each namespace, so that copying and installing take long enough to interrupt
-# How the detail of a running move begins, in the order of the steps.
-STEPS = ("starting no new runs", "copying", "activating", "active on the target", "ending")
 MOVE_TRIES = 3
 FROZEN_S = 60.0
 GAP_MAX_MS = 3000  # between two starts of a job that runs every second, while a shard is frozen

@@ -38,10 +38,19 @@ def error_response(error: errors.ApiError | HTTPException) -> JSONResponse:
     if isinstance(error, HTTPException):
         headers.update(error.headers or {})
         error = errors.ApiError(error.detail)
-    optional = {"field": error.field, "hint": error.hint, "metadata": dict(error.metadata)}
+    optional = {
+        "field": error.field,
+        "hint": error.hint,
+        "metadata": dict(error.metadata),
+        "violations": violations_of(error),
+    }
     body = {
         "reason": error.reason or HTTPStatus(status).name,
         "message": error.message,
         **{key: value for key, value in optional.items() if value},
     }
     return JSONResponse({"error": body}, status, headers)
+
+
+def violations_of(error: errors.ApiError) -> list[dict[str, str]]:
+    return [{"field": field, "message": message} for field, message in error.violations]

@@ -47,6 +47,10 @@ _ERROR = {
     "properties": {
         **dict.fromkeys(("reason", "message", "field", "hint"), _STRING),
         "metadata": {"type": "object", "additionalProperties": _STRING},
+        "violations": {
+            "type": "array",
+            "items": {"type": "object", "properties": {"field": _STRING, "message": _STRING}},
+        },
     },
 }
 _FAILURE = {

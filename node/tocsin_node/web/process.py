@@ -59,18 +59,19 @@ class WebProcess:
     async def _run(self) -> bool:
         """Runs the process once, and returns whether to restart it."""
         try:
-            reason = await self._run_process()
+            code, reason = await self._run_process()
         except OSError as error:
-            reason = str(error)
+            code, reason = 1, str(error)
         if self._membership().removed:
-            if reason != "exit code 0":
+            if code:
                 log.warning("cannot hand over the run logs: %s", reason)
             return False
         self._problem = f"the web process of node {self._node.id} is down: {reason}"
         log.warning("%s; restarting it in %g s", self._problem, self._restarts.pause_s)
         return True
 
-    async def _run_process(self) -> str:
+    async def _run_process(self) -> tuple[int, str]:
+        """Returns its exit code, and why it ended."""
         command = sys.executable, "-P", "-m", "tocsin_node.web", *self._arguments
         child = await asyncio.create_subprocess_exec(
             *command, stdin=PIPE, stdout=PIPE, start_new_session=True
@@ -88,7 +89,7 @@ class WebProcess:
                 async for alarm in child.stdout:
                     self._follower_alarm = alarm.decode(errors="replace").strip()
             code = await child.wait()
-            return line.decode(errors="replace").strip() or f"exit code {code}"
+            return code, line.decode(errors="replace").strip() or f"exit code {code}"
         finally:
             informing.cancel()
             self._follower_alarm = ""

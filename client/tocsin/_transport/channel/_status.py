@@ -47,7 +47,8 @@ def with_details(failure: Failure, status: Any) -> Failure:
         violation = bad.field_violations[0]
         said = violation.description in failure.message
         hint = None if said else violation.description
-        failure = replace(failure, field_path=violation.field or None, hint=hint)
+        every = tuple((each.field, each.description) for each in bad.field_violations)
+        failure = replace(failure, field_path=violation.field or None, hint=hint, violations=every)
     return failure
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from shlex import quote
@@ -185,13 +185,18 @@ def quorum(health: Health) -> Iterator[Finding]:
                 yield Finding("settings", "cluster", text, Level.WARNING, fix)
 
 
-def shard(one: Shard, alarms: Iterable[str]) -> Iterator[Finding]:
+def shard(one: Shard, up: Container[str]) -> Iterator[Finding]:
+    """Checks a shard. Members that are not `up` are reported by other checks."""
     name = f"shard {one.id}"
     if one.state is ShardState.FOUNDING:
         fix = f"repeat tocsin shard add, or run tocsin shard remove {one.id}"
         yield Finding("shards", name, f"it is still founding: {one.error}", Level.WARNING, fix)
         return
-    unlinked = [text.partition(": ")[2] for text in alarms if text.startswith(f"{name}: leader ")]
+    unlinked = [
+        f"leader {one.leader_id} has no link to {each} at {one.raft_addresses.get(each)}"
+        for each in one.unreachable_ids
+        if one.id and each in up
+    ]
     yield from listed(
         "shards",
         name,

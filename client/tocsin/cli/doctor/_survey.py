@@ -80,8 +80,9 @@ def _survey_shards(
     except ApiError as error:
         yield Finding("shards", "cluster", error.message, Level.SKIPPED, _fix(error))
         return
+    up = {member.id for member in health.members.values() if member.reachable}
     for shard in shards:
-        yield from _checks.shard(shard, health.alarms)
+        yield from _checks.shard(shard, up)
         if shard.id and shard.leader_id in nodes and len(nodes) > 1:
             pinned = {name: replace(node, shard=shard.id) for name, node in nodes.items()}
             for each in _compare_states(settings, pinned, shard.leader_id):
@@ -141,8 +142,7 @@ def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:
         fix=_checks.CERTIFICATE_FIX,
     )
     yield from _checks.disk(node_id, disk)
-    for problem in data_problems(config, node_id):
-        what, _, fix = problem.partition(": ")
+    for what, fix in data_problems(config, node_id):
         yield Finding("data", node_id, what, Level.FAILED, fix)
 
 

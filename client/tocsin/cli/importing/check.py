@@ -231,7 +231,8 @@ def _outcome(step: Step, old: OldState, new: _NewState, *, back: bool) -> Outcom
         return "ok" if back else "old"
     if new.live:
         return "tocsin" if back else "ok"
-    stays_off = step.paused and not new.scheduled and (back or new.detail == "paused")
+    is_paused = new.job is not None and new.job.paused
+    stays_off = step.paused and not new.scheduled and (back or is_paused)
     return "ok" if stays_off else "neither"
 
 

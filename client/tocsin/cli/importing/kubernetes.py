@@ -18,7 +18,7 @@ from tocsin._imports.kubernetes import NAMESPACE, Target, account_of, translate
 from tocsin._imports.kubernetes_files import FILE_BYTES_MAX, cron_jobs
 from tocsin._imports.kubernetes_origin import SOURCE, Origin, duplicates, origin_of
 from tocsin._imports.report import DEFINITIONS_MAX, Imported, Refusal
-from tocsin._input.documents import DocumentError
+from tocsin._input.documents import BadSyntax, DocumentError
 from tocsin._input.files import FileError, folder_entries, read_text, source_name
 from tocsin._specs import job_documents
 from tocsin._specs.errors import SpecError
@@ -127,7 +127,7 @@ def _read(
             skipped.add(path, error.reason)
         except DocumentError as error:
             del found[before:]
-            is_template = "{{" in text and error.fault.message.startswith("invalid ")
+            is_template = "{{" in text and isinstance(error, BadSyntax)
             chart = "; if this is a Helm chart, import the output of `helm template`"
             skipped.add(path, f"{error}{chart if is_template else ''}")
     if others:

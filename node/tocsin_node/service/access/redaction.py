@@ -39,11 +39,6 @@ def _walk(message: object, caller: Caller) -> None:
     elif isinstance(message, run_pb2.Run):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
             _redact_run(message)
-    elif isinstance(message, job_pb2.Explanation):
-        if not caller.has(Role.OPERATOR, namespace_of(message.run)):
-            for step in message.steps:
-                if step.kind == "attempt":
-                    step.text = step.text.partition(": ")[0]
     elif isinstance(message, Message):
         for field, value in message.ListFields():
             if field.message_type is not None:

@@ -133,7 +133,7 @@ def local_time(text: str, field: str, faults: Violations) -> datetime | None:
     return None
 
 
-def explanation(story: Story) -> job_pb2.Explanation:
+def explanation(story: Story, *, with_errors: bool) -> job_pb2.Explanation:
     proto = job_pb2.Explanation(
         is_nominal=story.nominal_ms is not None, run=story.run, run_evicted=story.run_evicted
     )
@@ -143,7 +143,8 @@ def explanation(story: Story) -> job_pb2.Explanation:
         proto.outcome = _convert.OUTCOME[story.outcome]
     _convert.put_time(proto.time, story.time_ms)
     for step in story.steps:
-        text = f"{step.text}: {summary(step.error)}" if step.error else step.text
+        error = (step.error_kind, step.error and summary(step.error)) if with_errors else ()
+        text = ": ".join([step.text, *filter(None, error)])
         item = proto.steps.add(
             kind=step.kind, text=text, log_index=step.index, fencing_token=step.token
         )

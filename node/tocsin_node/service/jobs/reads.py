@@ -271,6 +271,7 @@ class JobReads(ServiceBase):
         if local is not None:
             instants, note = instants_of(job, local)
         response = job_pb2.ExplainOccurrenceResponse()
+        is_operator = context.caller.has(Role.OPERATOR, namespace_of(name))
         for instant_ms in instants:
             # Look the job up again, because it may have changed while `_backfilled` paused.
             job = require_job(self._replica.state, name)
@@ -285,7 +286,7 @@ class JobReads(ServiceBase):
                 story = await self._backfilled(job, instant_ms) or story
             if note is not None:
                 story = dataclasses.replace(story, steps=(note, *story.steps))
-            response.explanations.append(explanation(story))
+            response.explanations.append(explanation(story, with_errors=is_operator))
         return response
 
     async def _backfilled(self, job: Job, time_ms: int) -> Story | None:

@@ -107,7 +107,8 @@ class Lifecycle:
         founding = [each for each in sharding.live() if each.state is ShardState.FOUNDING]
         shard = sharding.shards.get(request.id) if request.id else next(iter(founding), None)
         if shard is not None and shard.state is ShardState.REMOVED:
-            raise _refused(f"shard {shard.id} was removed, and ids are never reused")
+            message = f"shard {shard.id} was removed, and ids are never reused"
+            raise RequestError("SHARD_REFUSED", message, detail={"removed_shard": str(shard.id)})
         if shard is not None and request.port_offset not in (0, shard.port_offset):
             raise _refused(f"shard {shard.id} already has the port offset {shard.port_offset}")
         return shard

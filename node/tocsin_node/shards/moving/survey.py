@@ -27,6 +27,9 @@ _ACTIVITY = {
     Step.RELEASED: "activating on the target",
     Step.PURGING: "active on the target; deleting the source's copy",
 }
+_QUIET, _ENDING = "starting no new runs", "ending"
+# How the description of a move begins at each step after its wait. The fault tests follow these.
+STEPS = (_QUIET, *_ACTIVITY.values(), _ENDING)
 
 
 class _RunCounter(OccurrenceCounter):
@@ -80,7 +83,7 @@ class MoveReporter:
         if departure is None or departure.epoch != epoch:
             return "starting"
         if departure.step not in (Step.WAITING, Step.QUIET):
-            return _ACTIVITY.get(departure.step, "ending")
+            return _ACTIVITY.get(departure.step, _ENDING)
         runs = departures.lease_count(state, departure.namespaces)
         operations = departures.bulk_operations(state, departure.namespaces)
         what = list(map(driver.describe_operation, operations[: driver.NAMED_MAX]))
@@ -92,7 +95,7 @@ class MoveReporter:
             if not named:
                 return waiting
             return f"{waiting}{':' if len(named) == runs else ', including'} {', '.join(named)}"
-        return f"starting no new runs, and {waiting} (try {departure.tries} of {driver.TRIES})"
+        return f"{_QUIET}, and {waiting} (try {departure.tries} of {driver.TRIES})"
 
     async def _long_runs(self, namespaces: frozenset[str]) -> list[str]:
         """The first few runs whose attempts are old enough to hold up a move."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import difflib
-import re
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -36,7 +35,6 @@ from tocsin_node.web.pages.view import View
 FORM_BYTES_MAX = 2 * 1024 * 1024
 
 _PREVIEWED = ("job", "when", "cron", "every", "at", "tz", "exclude", "what", "more")
-_SCHEDULE_PATH = re.compile(r"\b(?:schedules|exclusions)\[[0-9]+\][\w.]*: ")
 
 
 class Proposal(NamedTuple):
@@ -129,7 +127,8 @@ async def preview(request: Request) -> Response:
         problem = "\n".join(each.message for each in invalid.problems)
         return view.render("_preview", preview=None, problem=problem)
     except ApiError as error:
-        return view.render("_preview", preview=None, problem=_SCHEDULE_PATH.sub("", str(error)))
+        problem = "; ".join(message for _, message in error.violations) or str(error)
+        return view.render("_preview", preview=None, problem=problem)
     return view.render("_preview", preview=found, problem="")
 
 

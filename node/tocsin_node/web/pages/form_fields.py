@@ -8,7 +8,7 @@ what a job file does and loses nothing of an existing job.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -103,23 +103,23 @@ class Draft:
 
     def _of_fault(self, fault: Fault) -> Problem:
         path, message = "".join(fault.path.split(", ", 2)[2:]), fault.message
-        if path in self.document and message.startswith("got the key again"):
+        if path in self.document and fault.kind == "repeated key":
             return self.problem(path, f"More settings also has {path}; keep one of them")
-        if message.startswith("dependency cycle") and (cells := self.upstream_in(message)):
+        own = full_name(self.form.get("job", "").strip())
+        if fault.kind == "cycle" and (cells := self.upstream_cells({own})):
             return Problem(cells[0], "a job cannot depend on itself")
         key = re.split(r"[: ]", message)[0]
         if not path and key in self.document:
             return self.problem(key, message.removeprefix(f"{key}: "))
         return self.problem(path, message, fault.line)
 
-    def upstream_in(self, message: str) -> list[str]:
-        """The cells of the upstream jobs that a message names."""
-        words = {word.strip(".") for word in re.findall(r"[\w./-]+", message)}
+    def upstream_cells(self, names: Container[str]) -> list[str]:
+        """The cells of the upstream jobs that have these full names."""
         return [
             f"{row}.job"
             for key in ("needs", "after")
             for row, cells in rows_of(self.form, key).items()
-            if self.in_namespace(cells.get("job", "").strip()) in words
+            if self.in_namespace(cells.get("job", "").strip()) in names
         ]
 
     def in_namespace(self, job: str) -> str:

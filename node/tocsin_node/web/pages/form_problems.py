@@ -10,9 +10,12 @@ import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
-from tocsin._specs.job_documents import Document, full_name
+from tocsin._specs.job_documents import Document, comes_after, full_name
 from tocsin.errors import ApiError
+from tocsin.types import Job
+from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages.form_fields import Draft, Form, Invalid, Problem
+from tocsin_node.web.pages.subscription_form import ALARMS
 
 ROUNDS_MAX = 20
 # Valid values for fields that other fields depend on. Any other bad field is left out.
@@ -30,9 +33,7 @@ STAND_INS = {
 
 _UNNAMED = "not-named-yet"
 _OPTIONAL_CELLS = ("offset", "choices", "minimum", "maximum", "description")
-_NEXT_VIOLATION = re.compile(r"; (?=job\.[^\s:]+(?: key)?: )")
-_ROW_PATH = re.compile(r"job\.((?:needs|after|params)\[[0-9]+\][\w.]*): (.*)", re.S)
-_EXPLAINED = re.compile(r"(?:line ([0-9]+), |job\.)([^:]*): (.*)", re.S)
+_ROWS = ("needs", "after", "params")
 
 _T = TypeVar("_T")
 
@@ -92,27 +93,39 @@ def _without(form: Form, problems: Sequence[Problem], queue: str) -> Form:
 
 def of_refusal(error: ApiError, draft: Draft, document: Document) -> list[Problem]:
     """Places the cluster's reasons for refusing a job."""
-    if not error.message.startswith("job."):
+    if not error.violations:
         message = re.sub(rf"\S+/{_UNNAMED}\b", "this job", str(error))
-        return [Problem(name, message) for name in list(_named_by(error, draft)) or [""]]
+        return [
+            Problem(name, message) for name in list(_named_by(error, draft, document.job)) or [""]
+        ]
     problems = []
-    for text in _NEXT_VIOLATION.split(error.message):
-        if (row := _ROW_PATH.fullmatch(text)) and row[1].partition("[")[0] in draft.document:
-            problems.append(draft.problem(row[1], row[2]))
-        elif found := _EXPLAINED.fullmatch(document.explain(text)):
-            problems.append(draft.problem(found[2], found[3], int(found[1] or 0)))
-        else:
-            problems.append(Problem("", text))
+    for field, message in error.violations:
+        path, line = field.removeprefix("job."), 0
+        key, is_row, _ = path.partition("[")
+        if not (is_row and key in _ROWS and key in draft.document):
+            path, line = document.place_of(field)
+        problems.append(draft.problem(path, message, line))
     return problems
 
 
-def _named_by(error: ApiError, draft: Draft) -> Iterator[str]:
+def _named_by(error: ApiError, draft: Draft, job: Job) -> Iterator[str]:
     """The fields that an error without a path is about."""
     if "queue" in error.metadata:
         yield "queue"
-    elif rows := draft.upstream_in(error.message):
+    elif rows := draft.upstream_cells(_upstream_jobs(error, job)):
         yield from rows
     elif error.reason == "CALENDAR_NOT_FOUND":
         yield "exclude"
     elif error.reason == "PERMISSION_DENIED":
-        yield "notify_on" if "alarms" in error.message else "job"
+        is_for_all = job.notify is not None and job.notify.all_namespaces
+        has_alarms = any(draft.form.get(f"on_{name}") for name in ALARMS)
+        needs_admin = error.metadata.get("role") == "admin"
+        yield "notify_on" if needs_admin and has_alarms and not is_for_all else "job"
+
+
+def _upstream_jobs(error: ApiError, job: Job) -> list[str]:
+    """The job's upstream jobs that an error is about."""
+    named, role = set(error.metadata.values()), error.metadata.get("role")
+    return [
+        name for name in comes_after(job) if name in named or role == f"viewer:{namespace_of(name)}"
+    ]

@@ -49,7 +49,7 @@ async def grid(view: View) -> Response:
         # A follower's grid could contradict the leader's report on a repair.
         found = await (view.get if view.query("repair") else view.scan)(_request(view, name))
     except InvalidArgument as error:
-        return view.render("grid", name=name, problem=str(error), columns=[], repair=None)
+        return view.render("grid", name=name, problem=error, columns=[], repair=None)
     columns = _columns(view, found.grid)
     rows = [
         (row, [_cell(row, *each) for each in zip(columns, row.cells, strict=True)])

@@ -52,7 +52,7 @@ async def search(view: View) -> Response:
                 found = await view.get(request)  # Only the leader knows the workers.
         return view.render("jobs", found=found, problem="")
     except InvalidArgument as error:
-        return view.render("jobs", found=overview_pb2.SearchJobsResponse(), problem=str(error))
+        return view.render("jobs", found=overview_pb2.SearchJobsResponse(), problem=error)
 
 
 async def job(view: View) -> Response:
@@ -101,7 +101,7 @@ async def backfill(view: View) -> Response:
         validate_only=True,
         request_id=new_request_id(),
     )
-    start, plan, problem = view.now - timedelta(days=1), job_pb2.Backfill(), ""
+    start, plan, problem = view.now - timedelta(days=1), job_pb2.Backfill(), None
     found = await view.get(job_pb2.GetJobRequest(name=view.name))
     try:
         start = view.instant("from") or start
@@ -109,7 +109,7 @@ async def backfill(view: View) -> Response:
         request.to_time.FromDatetime(view.instant("to") or view.now)
         plan = (await view.call(request)).backfill
     except (InvalidArgument, FailedPrecondition) as error:
-        problem = str(error)
+        problem = error
     request.validate_only = False
     body = MessageToDict(request)
     return view.render(

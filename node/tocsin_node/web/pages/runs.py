@@ -7,6 +7,7 @@ import re
 
 from starlette.responses import Response
 
+from tocsin import _older_messages
 from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
@@ -27,7 +28,7 @@ async def search(view: View) -> Response:
     try:
         found = await _find(view, [term for term in terms if term != "*"])
     except InvalidArgument as error:
-        return view.render("runs", found=run_pb2.ListRunsResponse(), problem=str(error))
+        return view.render("runs", found=run_pb2.ListRunsResponse(), problem=error)
     return view.render("runs", found=found, problem="")
 
 
@@ -65,6 +66,7 @@ async def run(view: View) -> Response:
     return view.render(
         "run",
         run=found,
+        is_deferred=found.deferred or _older_messages.is_deferred(found.state_reason),
         job=job,
         has_dependants=has_dependants,
         children=await _children(view, found),

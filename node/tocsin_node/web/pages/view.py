@@ -53,7 +53,7 @@ class View:
     def number(self, key: str) -> int:
         text = self.query(key) or "0"
         if not text.isdecimal() or len(text) > 19 or int(text) >= 2**63:
-            raise InvalidArgument(f"{key}: expected a whole number")
+            raise _invalid(key, "expected a whole number")
         return int(text)
 
     def instant(self, key: str) -> datetime | None:
@@ -62,7 +62,7 @@ class View:
             text = self.query(key)
             return in_zone(parse_instant(text), str(self.zone), option=key) if text else None
         except (ValueError, OverflowError) as error:
-            raise InvalidArgument(f"{key}: {error}") from None
+            raise _invalid(key, str(error)) from None
 
     def link(self, path: str = "", **changes: object) -> str:
         """This page with a changed query, or another page in the same namespace."""
@@ -122,3 +122,7 @@ class View:
     def render(self, template: str, status_code: int = 200, /, **values: Any) -> HTMLResponse:
         html = TEMPLATES.get_template(f"{template}.html").render(view=self, **values)
         return HTMLResponse(html, status_code)
+
+
+def _invalid(key: str, problem: str) -> InvalidArgument:
+    return InvalidArgument(f"{key}: {problem}", violations=[(key, problem)])

@@ -66,22 +66,23 @@ export const invalidFields = (form) =>
 // The fields that are not named as in the API.
 const NAMES = { from_time: "from", to_time: "to", filter: "q", query: "q" };
 
-/** Splits the message of an API error into problems. */
-export function problemsOf(form, message) {
+/** The problems of an API error: one for each invalid field, or else its message. */
+export function problemsOf(form, { message, violations = [] }) {
+  if (!violations.length) return [{ message }];
   const fieldAt = (path) => $$("[name]:not([type=hidden])", form).find(({ name }) => name === (NAMES[path] ?? path));
-  return message.split(/; (?=[a-z_][\w.[\]]*: )/).map((part) => {
-    const [, path = "", rest] = /^([a-z_][\w.[\]]*): (.*)$/s.exec(part) ?? [];
+  return violations.map(({ field: path, message: rest }) => {
     const field = fieldAt(path.replaceAll(/\[\d+\]/g, ""));
     const labelled = (word) => (fieldAt(word) ? labelOf(fieldAt(word)) : word);
-    return field ? { field: field.name, message: rest.replaceAll(/\b[a-z]+_time\b/g, labelled) } : { message: part };
+    return field ? { field: field.name, message: rest.replaceAll(/\b[a-z]+_time\b/g, labelled) } : { message: `${path}: ${rest}` };
   });
 }
 
-// A page reports what is wrong with its query in [data-problem]. The user is typing, so the focus stays.
+// A page lists the invalid fields of its query in [data-problem]. The user is typing, so the focus stays.
 function placeQueryProblem() {
   const [form, report] = [$("form[data-query]"), $("[data-problem]")];
   if (!form) return;
-  const [fields, messages] = place(form, report ? problemsOf(form, report.dataset.problem) : []);
+  const violations = JSON.parse(report?.dataset.problem ?? "[]").map(([field, message]) => ({ field, message }));
+  const [fields, messages] = place(form, violations.length ? problemsOf(form, { violations }) : []);
   if (fields.length) report.textContent = messages.join("; ") || `Correct ${fields.map(labelOf).join(" and ")}.`;
 }
 

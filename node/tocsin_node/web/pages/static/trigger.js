@@ -46,7 +46,7 @@ export function startTrigger(form) {
       const { run } = await call("JobService/TriggerJob", bodyOf(form));
       location.assign(pageOf(run));
     } catch (error) {
-      showProblems(form, problemsOf(form, error.message));
+      showProblems(form, problemsOf(form, error));
     }
     button.disabled = false;
   };
