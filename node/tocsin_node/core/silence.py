@@ -5,6 +5,9 @@ A silent pause also keeps subscriptions from being notified of the paused jobs' 
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Event, Record
 
 
@@ -27,6 +30,8 @@ class Recipient(Record, frozen=True):
     # True if the subscription was notified of this problem earlier. It must then also be notified
     # when the problem ends.
     has_heard: bool
+    # The earliest nominal time of the `dead_letter` events that were held back; 0 if none had one.
+    failed_from_ms: Annotated[int, Since(8)] = 0
 
 
 class Withheld(Record, frozen=True):

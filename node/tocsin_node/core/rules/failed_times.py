@@ -13,7 +13,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, namespace_of
+from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, RunState, namespace_of
 from tocsin_node.core.rules import needs
 from tocsin_node.core.store.results import failed_times
 from tocsin_node.core.store.state import State
@@ -27,9 +27,11 @@ def added_to(state: State, event: Event) -> Event:
     Only jobs in the namespace of the event's job are listed, because the subscriber may lack access
     to other namespaces.
     """
-    if state.schema < schemas.FAILED_TIMES_IN_EVENTS or not (
-        times := failed_times(state, event.job)
-    ):
+    if state.schema < schemas.FAILED_TIMES_IN_EVENTS:
+        return event
+    times, inherited = failed_times(state, event.job), _failed_after(state, event.job)
+    newest = sorted({ms for each in (times, *inherited) for ms in each[-LISTED_MAX:]})
+    if not newest:
         return event
     namespace = namespace_of(event.job)
     blocked = (
@@ -43,10 +45,19 @@ def added_to(state: State, event: Event) -> Event:
     )
     return replace(
         event,
-        failed_times_ms=tuple(times[-LISTED_MAX:]),
-        failed_time_count=len(times),
+        failed_times_ms=tuple(newest[-LISTED_MAX:]),
+        failed_time_count=len(times) + sum(map(len, inherited)),
         needed_by=tuple(islice(blocked, LISTED_MAX)),
     )
+
+
+def _failed_after(state: State, job: str) -> list[range]:
+    """The recent times that a job inherited through `after`, and whose last run failed."""
+    if state.schema < schemas.REPORTS_OPEN_TIMES:
+        return []
+    from_ms = state.time_ms - state.limits.ledger_window_ms
+    rows = (row for each in state.retention.of(job).after for row in each.series)
+    return [row.between(from_ms, row.last_ms) for row in rows if row.result is RunState.FAILED]
 
 
 def _open_windows(state: State, job: Job, upstream: str) -> Iterator[tuple[int, int]]:

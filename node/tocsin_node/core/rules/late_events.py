@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import SendWithheld
 from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, RunState
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import holds, notifications, overdue, silence, withheld
+from tocsin_node.core.rules import failed_times, holds, notifications, overdue, silence, withheld
 from tocsin_node.core.silence import Recipient
 from tocsin_node.core.store.state import State
 
@@ -22,11 +22,11 @@ def send(state: State, command: SendWithheld) -> Result:
     backlog, is_changed = withheld.Backlog(state, command.job), False
     for event, recipient in backlog.items():
         subscription = _subscription(state, event, recipient)
-        if not _is_ready(state, event, subscription, state.time_ms):
+        if not _is_ready(state, event, recipient, state.time_ms):
             continue
         backlog.remove(event, recipient)
         is_changed = True
-        if subscription is not None and (current := _current(state, event)) is not None:
+        if subscription is not None and (current := _current(state, event, recipient)):
             notifications.send(state, subscription, current)
     backlog.store()
     return Applied(repeated=not is_changed)
@@ -35,7 +35,7 @@ def send(state: State, command: SendWithheld) -> Result:
 def ready_count(state: State, job: str, now_ms: int) -> int:
     """How many of a job's held-back events are ready at `now_ms` to be sent or discarded."""
     return sum(
-        _is_ready(state, record.event, _subscription(state, record.event, each), now_ms)
+        _is_ready(state, record.event, each, now_ms)
         for record in state.withheld.get(job, ())
         for each in record.recipients
     )
@@ -53,22 +53,25 @@ def _subscription(state: State, event: Event, recipient: Recipient) -> Job | Non
     return found if found.uid == recipient.uid else None
 
 
-def _is_ready(state: State, event: Event, subscription: Job | None, now_ms: int) -> bool:
-    if subscription is None:
+def _is_ready(state: State, event: Event, recipient: Recipient, now_ms: int) -> bool:
+    if (subscription := _subscription(state, event, recipient)) is None:
         return True
     if not notifications.can_take(state, subscription, event):
         return False
     if state.moves.halts(subscription.name):
         return False
     job = state.job(event.job)
-    return (
-        job is None or event.kind in withheld.ENDS or not silence.excuses_delay(state, job, now_ms)
-    )
+    return job is None or _is_end(event, recipient) or not silence.excuses_delay(state, job, now_ms)
 
 
-def _current(state: State, event: Event) -> Event | None:
+def _is_end(event: Event, recipient: Recipient) -> bool:
+    """Whether an event ends a problem that its recipient knows of."""
+    return event.kind in withheld.ENDS and recipient.has_heard
+
+
+def _current(state: State, event: Event, recipient: Recipient) -> Event | None:
     """Returns an up-to-date version of a held-back event; None if its problem is over."""
-    if event.kind in withheld.ENDS:
+    if _is_end(event, recipient):
         return event
     if event.kind is EventKind.ALARM_RAISED:
         alarm = state.alarms.get(event.error_kind)
@@ -77,6 +80,11 @@ def _current(state: State, event: Event) -> Event | None:
         return None
     if event.kind is EventKind.OVERDUE:
         return next(_overdue(state, job, event), None)
+    if event.kind is EventKind.RECOVERED or (
+        recipient.failed_from_ms and job.name not in state.failing
+    ):
+        event = failed_times.added_to(state, replace(event, failed_times_ms=()))
+        return event if withheld.names_open_time(event, recipient) else None
     remains = {
         EventKind.DEAD_LETTER: job.name in state.failing,
         EventKind.ALERT_RAISED: job.name in state.alerts.raised,

@@ -335,7 +335,8 @@ def send(state: State, subscription: Job, event: Event) -> None:
     notify = _notify(subscription)
     if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
         return
-    if notify.after_failures and event.kind is EventKind.DEAD_LETTER:
+    # A `dead_letter` lists failed times only if its series of failures has already ended.
+    if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not event.failed_times_ms:
         known = {_identity(state.subscription(name)) for name in watchers(state, event.job)}
         reported = filter(known.__contains__, state.reported.get(event.job, ()))
         state.reported[event.job] = (*reported, _identity(subscription))

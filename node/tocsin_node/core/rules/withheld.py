@@ -4,6 +4,7 @@ A silent pause is one during which a job's new problems are not reported. A prob
 that starts it, such as `dead_letter`, and may have one that ends it, such as `recovered`. For each
 subscription and problem, only the newest event is kept. If a problem ends while its start event is
 held back, neither event is sent, unless the subscription was notified of that problem earlier.
+A success does not end the failure of another scheduled time, so one event then names that time.
 late_events.py sends the kept events after the pause.
 """
 
@@ -68,14 +69,22 @@ class Backlog:
         if not (is_news or is_end):
             return False
         key = _key(subscription.name, subscription.uid, event)
+        failed_from_ms = 0
         if (earlier := self._kept.pop(key, None)) is not None:
-            has_heard = earlier[1].has_heard
+            if (report := _report_of_open_times(subscription, event, *earlier)) is not None:
+                self._kept[key] = report, earlier[1]
+                return False
+            has_heard, failed_from_ms = earlier[1].has_heard, earlier[1].failed_from_ms
         elif is_end:
             has_heard = is_news
         if is_end and not has_heard:
             return False
         if must_wait:
-            self._kept[key] = event, Recipient(subscription.name, subscription.uid, has_heard)
+            period = event.period if event.kind is EventKind.DEAD_LETTER else None
+            if period is not None and self._state.schema >= schemas.REPORTS_OPEN_TIMES:
+                failed_from_ms = min(period.from_ms, failed_from_ms or period.from_ms)
+            recipient = Recipient(subscription.name, subscription.uid, has_heard, failed_from_ms)
+            self._kept[key] = event, recipient
         return not must_wait
 
     def items(self) -> list[tuple[Event, Recipient]]:
@@ -93,6 +102,23 @@ class Backlog:
             self._state.withheld[self._job] = records
         else:
             self._state.withheld.pop(self._job, None)
+
+
+def names_open_time(event: Event, recipient: Recipient) -> bool:
+    """Whether an event's failed times may include one whose `dead_letter` was held back."""
+    return 0 < recipient.failed_from_ms <= max(event.failed_times_ms, default=0)
+
+
+def _report_of_open_times(
+    subscription: Job, event: Event, earlier: Event, recipient: Recipient
+) -> Event | None:
+    """The event to keep if a recovery would otherwise leave a failed time unreported."""
+    notify = subscription.template.notify
+    if notify is None or not names_open_time(event, recipient):
+        return None
+    if EventKind.RECOVERED not in notify.events:
+        return earlier
+    return None if recipient.has_heard else event
 
 
 def _key(subscription: str, uid: int, event: Event) -> _Key:
