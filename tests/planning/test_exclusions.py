@@ -339,3 +339,14 @@ def _calendar(pick: random.Random) -> CalendarSpec:
     crons = pick.choice(((), ("*/2 * * * *",), ("*/7 * * * * *",), ("10-40 8 * * *",)))
     dates = (Dates("2027-01-15", "2027-01-15"),) if pick.random() < 0.1 else ()
     return CalendarSpec(pick.choice(("UTC", "Asia/Kathmandu")), dates, tuple(windows), crons)
+
+
+def test_a_late_run_ends_at_a_restore() -> None:
+    calendar = window(25, 45)
+    decisions, _ = planner.due(
+        job(calendar, misfire_grace_ms=1_000), T0 + 65_000, (calendar,), T0 + 35_000
+    )
+    assert decided(decisions) == [
+        ([(10, 10, 1, False)], 20, 20),
+        ([(30, 40, 2, True), (50, 50, 1, False)], 60, 60),
+    ]

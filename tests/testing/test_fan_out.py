@@ -297,3 +297,23 @@ async def test_the_jobs_of_the_guide_run():
             await c.client.apply_job(document.job)
         await c.advance("1h")
     assert calls == {("default/reindex", ""): 16, ("default/rotate-logs", "web1"): 1}
+
+
+@pytest.mark.parametrize("hosts_first", [True, False])
+async def test_runs_take_turns_after_an_edit_between_each_host_and_allow(hosts_first):
+    steps = []
+
+    async def handler(ctx):
+        steps.append("start")
+        await c.sleep(5)
+        steps.append("end")
+
+    kinds = [{"overlap_policy": "ALLOW"}, {"each_host": True}]
+    async with Cluster.embedded(now=START) as c:
+        await serve(c, handler, "a", slots=4)
+        for kind in kinds[hosts_first], kinds[not hosts_first]:
+            await c.client.apply_job(Job(name="j", handler="h", **kind))
+            await c.client.trigger("j")
+            await c.advance(1)
+        await c.advance(10)
+    assert steps == ["start", "end"] * 2

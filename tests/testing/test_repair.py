@@ -254,10 +254,11 @@ async def test_a_rerun_that_timed_out_and_was_evicted_is_repaired(p):
     await p.job("a", DAILY)
     await p.job("b", "0 2,8 * * *", "a", needs_timeout=timedelta(hours=1), keep_runs=1)
     await p.to("01 09:00")
-    await p.client.pause_job("a", hold=True)
+    p.broken.add("a 01 01:00")
     await p.client.backfill("a", day(1), again=True, downstream=True)
     await p.to("01 12:00")
-    await p.client.resume_job("a")
+    p.broken.clear()
+    await p.client.retry_runs([run.name for run in await p.cluster.runs("a") if "~" in run.name])
     await p.cluster.advance(5)
     assert len(await p.cluster.runs("b")) == 1
     plan, after = await repaired(p, "a", day(1))

@@ -83,6 +83,4 @@ def _may_overlap(one, other):
     jobs = one.definition, other.definition
     if all(job.each_host for job in jobs) and one.shown.part_name != other.shown.part_name:
         return True
-    if jobs[0].each_host != jobs[1].each_host:  # the policy of `each_host` is about children only
-        jobs = [job for job in jobs if not job.each_host]
     return all(job.overlap_policy == "ALLOW" for job in jobs)

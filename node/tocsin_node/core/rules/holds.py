@@ -29,6 +29,7 @@ from tocsin_node.core.model import (
     changed,
     utc_text,
 )
+from tocsin_node.core.rules import restores
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -167,7 +168,7 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
         for name in sorted(own.active):
             other = state.runs[name]
             if other.state is RunState.LEASED and (family := other.stage.family) is not None:
-                if own.max_held or not (may_overlap(run) and may_overlap(other)):
+                if own.max_held or not may_run_together(state, run, other):
                     family = replace(family, is_passed=True)
                     put_run(state, changed(other, family=family, revision=state.index))
             elif not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
@@ -175,12 +176,26 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
 
 
 def may_overlap(run: Run) -> bool:
-    """Whether a run may be active alongside other runs of its job.
+    """Whether a run may be active alongside other runs of the same definition.
 
     An `each_host` parent always may, because its overlap policy applies to its children on each
     host.
     """
     return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
+
+
+def may_run_together(state: State, one: Run, other: Run) -> bool:
+    """Whether two runs of a job may be active at once.
+
+    Only `each_host` runs are kept apart host by host. Any other run may execute on any host.
+    """
+    specs = one.template, other.template
+    if (
+        state.schema >= schemas.EACH_HOST_EXCLUDES
+        and specs[0].is_each_host != specs[1].is_each_host
+    ):
+        return specs[0].overlap is specs[1].overlap is Overlap.ALLOW
+    return may_overlap(one) and may_overlap(other)
 
 
 def is_passed(run: Run) -> bool:
@@ -198,7 +213,7 @@ def passed_by(state: State, parent: Run) -> str | None:
     ahead = [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
     is_full = 0 < own.max_held <= len(ahead)
     for other in ahead:
-        if is_full or not (may_overlap(parent) and may_overlap(other)):
+        if is_full or not may_run_together(state, parent, other):
             return other.name
     return None
 
@@ -219,6 +234,7 @@ def cover(state: State, job: Job, new: Run) -> bool:
         or newest is None
         or newest.state is not RunState.PENDING
         or not same_execution(state.spec_of(newest), job.spec)
+        or 0 < min(_first_ms(newest), _first_ms(new)) <= restores.time_ms(state)
     ):
         state.pauses[job.name] = replace(pause, newest=new.name)
         return False
@@ -227,6 +243,11 @@ def cover(state: State, job: Job, new: Run) -> bool:
     origin = replace(newest.origin, upstream=new.upstream, covers_count=count, inherited=period)
     put_run(state, changed(replace(newest, origin=origin), revision=state.index))
     return True
+
+
+def _first_ms(run: Run) -> int:
+    period = run.origin.inherited
+    return run.create_time_ms if period is None else period.from_ms
 
 
 def _span(older: Period | None, newer: Period | None) -> Period | None:

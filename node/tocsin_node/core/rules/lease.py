@@ -6,6 +6,8 @@ lease expires. The leader detects that, and proposes an `Expire` command with th
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
@@ -16,6 +18,7 @@ from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
     Lease,
+    Overlap,
     RefusedReport,
     Run,
     RunProgress,
@@ -85,21 +88,34 @@ def excluded_by(state: State, run: Run) -> str | None:
     """The job's active run that `run` must wait for because one of the two forbids overlap."""
     if run.origin.child is not None:
         return children.excluded_by(state, run)
-    own, overlaps = state.run_indexes[run.job], holds.may_overlap(run)
+    own = state.run_indexes[run.job]
     if run.name in own.active:
         return None
+    for name in _possible_rivals(state, own, run):
+        if not holds.may_run_together(state, run, state.runs[name]):
+            return None if state.pauses and holds.can_pass(state, own, run) else name
+    return None
+
+
+def _possible_rivals(state: State, own: RunIndex, run: Run) -> Iterable[str]:
     # Avoid scanning many active runs. A run that forbids overlap is normally its job's only active
     # run, so if several are active, they all allow overlap. The exception is a triggered run that
     # started ahead of a parent while the job was paused (holds.py). The active runs can then have
     # different overlap policies, but only if they belong to different versions of the job. At most
     # `HELD_MAX + 1` runs are active in that case.
     may_mix = own.outdated and state.families.started
-    if overlaps and len(own.active) > (holds.HELD_MAX + 1 if may_mix else 1):
-        return None
-    for name in own.active:
-        if not (overlaps and holds.may_overlap(state.runs[name])):
-            return None if state.pauses and holds.can_pass(state, own, run) else name
-    return None
+    if not holds.may_overlap(run) or len(own.active) <= (holds.HELD_MAX + 1 if may_mix else 1):
+        return own.active
+    if state.schema < schemas.EACH_HOST_EXCLUDES or not own.outdated:
+        return ()
+    # An edit may have added or removed `each_host`. Both searches are bounded by started parents.
+    if run.template.overlap is not Overlap.ALLOW:
+        return own.active
+    if run.template.is_each_host or not may_mix:
+        return ()
+    started = state.families.started
+    fewer, more = (started, own.active) if len(started) < len(own.active) else (own.active, started)
+    return (name for name in fewer if name in more)
 
 
 def deadline_ms(state: State, run: Run) -> int | None:

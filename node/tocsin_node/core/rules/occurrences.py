@@ -18,6 +18,7 @@ from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
 from tocsin_node.core.model import (
     Cause,
     Job,
+    Misfire,
     Origin,
     Outcome,
     Overlap,
@@ -28,7 +29,16 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, capacity, checks, covering, overdue, runs
+from tocsin_node.core.rules import (
+    bulk,
+    calendars,
+    capacity,
+    checks,
+    covering,
+    overdue,
+    restores,
+    runs,
+)
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
@@ -183,7 +193,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
     own = state.index_of(job)
-    waiting = _overlap(state, job, own, decision.due_time_ms) if own.active or own.pending else ""
+    waiting = _overlap(state, job, own, decision) if own.active or own.pending else ""
     if waiting is None:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
@@ -225,7 +235,7 @@ def _starts_too_late(state: State, job: Job, decision: Decision, now_ms: int) ->
     return now_ms > halts.after(state, job.name, decision.due_time_ms, deadline_ms)
 
 
-def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
+def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str | None:
     """What the overlap policy does with a new occurrence of a job that has unfinished runs.
 
     Returns:
@@ -249,10 +259,10 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
             return covering.find(state, job, own, most=QUEUE_ALL_MAX) or ""
         return ""
     if policy is Overlap.SKIP:
-        if not (own.active or queued):
+        if not (own.active or queued) or _is_second_half(state, job, own, decision):
             return ""
         if not halts.causes_overlap(
-            state, job.name, due_ms, map(state.runs.__getitem__, own.active)
+            state, job.name, decision.due_time_ms, map(state.runs.__getitem__, own.active)
         ):
             return None
     if (waiting := covering.find(state, job, own)) is not None:
@@ -261,6 +271,16 @@ def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
         for name in sorted(own.active):
             runs.cancel(state, state.runs[name], REPLACED)
     return ""
+
+
+def _is_second_half(state: State, job: Job, own: RunIndex, decision: Decision) -> bool:
+    """Whether a late run overlaps only its own first half, from which a restore has split it."""
+    if not decision.late or job.template.misfire is not Misfire.LATEST or len(own.scheduled) != 1:
+        return False
+    first = state.runs[next(iter(own.scheduled))]
+    return first.create_index == state.index and restores.separates(
+        state, first.covers_to_ms or 0, decision.occurrence_ms or 0
+    )
 
 
 def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_ms: int) -> bool:

@@ -10,7 +10,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
-from tocsin_node.core.rules import holds, splitting
+from tocsin_node.core.rules import holds, restores, splitting
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
@@ -50,19 +50,22 @@ def catchup_counts(state: State, job: Job, now_ms: int) -> tuple[int, int]:
     if not job.paused or job.name in state.alerts.unplannable:
         return 0, 0
     graced = halts.with_grace(state, job, now_ms)
-    decisions, _ = planner.resume(graced, now_ms, state.calendars_of(job.template))
+    restored_ms = restores.time_ms(state)
+    decisions, _ = planner.resume(graced, now_ms, state.calendars_of(job.template), restored_ms)
     deadline_ms = job.template.start_deadline_ms
-    covered = [
-        covered_count(each) if each.behind_outcome is Outcome.COALESCED else 1
+    covered = {
+        each.occurrence_ms: covered_count(each) if each.behind_outcome is Outcome.COALESCED else 1
         for each in decisions
         if each.occurrence_ms is not None
         and (
             deadline_ms is None
             or now_ms <= halts.after(state, job.name, each.due_time_ms, deadline_ms)
         )
-    ]
+    }
     overlap = Overlap.QUEUE_ALL if job.template.is_each_host else job.template.overlap
-    return sum(covered), min(len(covered), _WAITING_MAX.get(overlap, len(covered)))
+    apart = sum(time_ms <= restored_ms for time_ms in covered)  # These runs cover nothing further.
+    most = max(_WAITING_MAX.get(overlap, len(covered)), apart + 1)
+    return sum(covered.values()), min(len(covered), most)
 
 
 async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:

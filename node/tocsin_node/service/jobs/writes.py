@@ -22,7 +22,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
-from tocsin_node.core.rules import all_namespaces, checks, dependants, holds, silence
+from tocsin_node.core.rules import all_namespaces, checks, dependants, holds, restores, silence
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
@@ -336,7 +336,8 @@ class JobWrites(ServiceBase):
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
-                settled = planner.settle(halts.with_grace(state, job, now_ms), now_ms, calendars)
+                graced = halts.with_grace(state, job, now_ms)
+                settled = planner.settle(graced, now_ms, calendars, restores.time_ms(state))
                 return commands.PauseJob(key, name, *seen, note, *settled, *settings)
             pause, before = holds.pause_of(state, name), pause_causes.of_job(state, job)
             # A deploy's note announces a deletion, which a person's pause prevents.
@@ -379,7 +380,8 @@ class JobWrites(ServiceBase):
             planned = planner.settle if request.skip else planner.resume
             now_ms = self._planning_ms(job.spec)
             graced = halts.with_grace(self._replica.state, job, now_ms)
-            decisions, plan = planned(graced, now_ms, calendars)
+            restored_ms = restores.time_ms(self._replica.state)
+            decisions, plan = planned(graced, now_ms, calendars, restored_ms)
             return commands.ResumeJob(
                 key, name, job.uid, job.version, job.mark_time_ms, decisions, plan
             )
@@ -448,7 +450,8 @@ class JobWrites(ServiceBase):
         _refuse_new_past_times(job.spec, spec, now_ms)
         state = self._replica.state
         graced = halts.with_grace(state, job, now_ms)
-        decisions, _ = planner.settle(graced, now_ms, state.calendars_of(job.spec))
+        calendars = state.calendars_of(job.spec)
+        decisions, _ = planner.settle(graced, now_ms, calendars, restores.time_ms(state))
         mark_ms = now_ms
         if keep and holds.skipped_by(job, decisions):
             _paused_edits.require_same_schedules(job, spec)
