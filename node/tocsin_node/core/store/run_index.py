@@ -132,7 +132,7 @@ class Finished:
         """Restores the order by end index, after a move has added runs from another shard."""
         for key in dict.fromkeys(end_index(name) >> FINISHED_SHIFT for name in names):
             bucket = self._buckets.get(key, {})
-            in_order = dict.fromkeys(sorted(bucket, key=end_index))
+            in_order = sorted(bucket.items(), key=lambda item: item[1])
             bucket.clear()
             bucket.update(in_order)
 
