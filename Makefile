@@ -100,11 +100,12 @@ check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
 # Then tests for each library of the node extra, with its oldest version ahead of the locked one.
+# Last, arguments with the oldest pydantic that applications may use.
 OLDEST_TESTS := leader/test_metrics.py inputs/test_ics.py config/test_config.py schedule/test_cron_cases.py \
   client/test_convert.py core/test_compat.py web/test_sessions.py web/test_api.py::test_the_http_api_page \
   web/test_pages.py::test_a_team_sees_nothing_of_another \
   api/test_tls.py::test_every_listener_serves_a_renewed_certificate_without_a_restart
-check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed
+check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed .tools/oldest-pydantic/.installed
 	rm -rf build/oldest
 	$(BIN)/python -m hatchling build --target wheel --directory build/oldest
 	.tools/oldest/bin/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
@@ -113,6 +114,8 @@ check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.inst
 	.tools/oldest-node/bin/python -m pip check
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-node/lib/*/site-packages)" \
 	  $(BIN)/python -m pytest -q -W ignore::DeprecationWarning:dateutil.tz.tz $(addprefix tests/,$(OLDEST_TESTS))
+	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-pydantic/lib/*/site-packages)" \
+	  $(BIN)/python -m pytest -q --tier=quick tests/apps/test_arguments.py tests/apps/test_generated_arguments.py
 
 proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## generate the stubs again
 	scripts/generate_stubs.sh client
@@ -233,6 +236,7 @@ clean: ## remove what make made: environments, caches, build output
 .tools/schemathesis/.installed: tests/openapi/requirements.lock
 .tools/oldest/.installed: proto/oldest.lock
 .tools/oldest-node/.installed: proto/oldest-node.lock proto/oldest.lock
+.tools/oldest-pydantic/.installed: proto/oldest-pydantic.lock
 .tools/zensical/.installed: scripts/site/requirements.lock
 .tools/%/.installed:
 	rm -rf $(@D)

@@ -1,15 +1,18 @@
 """An argument reaches its function equal to what was sent, or the sender raises."""
 
+import contextlib
 import enum
+import itertools
 import json
 import sys
 import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Literal, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
+import attrs
 import pytest
 from django.utils.datastructures import MultiValueDict
 from pydantic import (
@@ -28,6 +31,7 @@ from pydantic import (
     computed_field,
     model_validator,
 )
+from pydantic.alias_generators import to_camel
 from typing_extensions import TypeAliasType
 
 from tests.support.generated_values import receive
@@ -429,3 +433,52 @@ def test_repeated_keys_and_the_zone_of_a_time_cause_warnings(caplog):
 def test_an_error_names_the_type_that_was_passed(kind, value, name):
     with pytest.raises(ValueError, match=f"passed: {name}"):
         declare(kind)[0].payload(value)
+
+
+class Page(BaseModel, Generic[T]):
+    v: T
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Page[int], Page(v=1)),
+        (Page, Page[int](v=1)),
+        (list[Page[date]], [Page(v=DAY)]),
+        (Page[Cat | Animal], Page(v=Animal(name="a"))),
+    ],
+)
+def test_a_generic_model_need_not_name_its_parameters(kind, value, caplog):
+    assert deliver(kind, value) == value
+    assert not caplog.records
+
+
+def test_the_fields_of_a_generic_model_are_still_compared():
+    with pytest.raises(ValueError, match=r"item\.v is sent as Dog"):
+        deliver(Page[Animal], Page(v=DOG))
+    assert type(deliver(Page[Any] | Page[int], Page[int](v=1))) is Page[int]
+
+
+@pytest.mark.parametrize("eq", [False, True])
+def test_an_attrs_field_may_change_only_if_equality_ignores_it(eq):
+    clock = itertools.count()
+
+    @attrs.define
+    class Stamped:
+        name: str
+        stamp: int = attrs.field(init=False, eq=eq)
+
+        def __attrs_post_init__(self):
+            self.stamp = next(clock)
+
+    with pytest.raises(ValueError, match=r"item\.stamp") if eq else contextlib.nullcontext():
+        assert deliver(Stamped, Stamped("a")) == Stamped("a")
+
+
+def test_a_dictionary_may_use_generated_aliases_and_omit_a_list():
+    class Order(BaseModel):
+        model_config = ConfigDict(alias_generator=to_camel)
+        order_id: int
+        line_items: list[str] = Field(default_factory=list)
+
+    assert deliver(Order, {"orderId": 1}) == deliver(Order, Order(orderId=1)) == Order(orderId=1)

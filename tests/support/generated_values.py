@@ -22,13 +22,14 @@ from tocsin.worker._declared import as_handler
 
 Colour = enum.Enum("Colour", {"RED": "red", "SEVEN": "7"})
 SECRET = "hunter2"
+SHORT_BYTES = Annotated[bytes, Field(max_length=9)]
 LEAVES = [
     (int, [0, 7, -(2**60)]),
     (float, [0.5, 1.0]),
     (bool, [True, False]),
     (str, ["", "red", "abcd", "2027-01-02", "7", "é"]),
     (bytes, [b"", b"abcd", b"\xff\x00"]),
-    (Annotated[bytes, Field(max_length=9)], [b"abcd", b"\xff"]),
+    (SHORT_BYTES, [b"abcd", b"\xff"]),
     (date, [date(2027, 1, 2)]),
     (datetime, [datetime(2027, 1, 2, tzinfo=UTC)]),
     (timedelta, [timedelta(seconds=90)]),
@@ -95,6 +96,8 @@ class Generator:
                 options["default"] = make()
             if self.random.random() < 0.04:
                 options["exclude"] = self.may_be_refused = True
+            if kind is SHORT_BYTES:  # pydantic 2.0 allows only one `Field`
+                kind, options["max_length"] = bytes, 9
             fields[name] = (kind, Field(**options))
             inputs.append((key, make, is_optional))
         config = {"extra": self.random.choice(["ignore", "forbid"])}

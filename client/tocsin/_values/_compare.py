@@ -14,6 +14,7 @@ from tocsin._values._models import (
     SECRET_ADVICE,
     are_equal,
     fields_by_key,
+    generic_origin,
     is_left_to_default,
     is_model,
     is_secret,
@@ -96,7 +97,7 @@ def _in_value(sent: Any, got: Any, path: str, built: bool) -> Iterator[Differenc
         yield from _in_mapping(sent, got, path, built)
     elif isinstance(sent, _SEQUENCES + _SETS) and isinstance(got, _SEQUENCES + _SETS):
         yield from _in_items(sent, got, path, built)
-    elif kind is not type(got):
+    elif generic_origin(kind) is not generic_origin(type(got)):
         if isinstance(sent, Mapping) and (names := field_names(got)) is not None:
             yield from _validated(_in_keys(sent, got, path, names), got)
     elif isinstance(sent, datetime.time) and sent.tzinfo and not got.tzinfo:
@@ -158,11 +159,10 @@ def field_names(value: Any) -> list[str] | None:
 
 
 def _change_of_type(sent: Any, got: Any) -> Severity:
-    if isinstance(sent, _SEQUENCES) and isinstance(got, _SEQUENCES):
-        return Severity.CONVERTED
-    if isinstance(sent, _SETS) and isinstance(got, _SETS):
-        return Severity.CONVERTED
-    if isinstance(sent, Mapping) and isinstance(got, Mapping):
+    for family in _SEQUENCES, _SETS, Mapping:
+        if isinstance(sent, family) and isinstance(got, family):
+            return Severity.CONVERTED
+    if generic_origin(type(sent)) is generic_origin(type(got)):
         return Severity.CONVERTED
     if field_names(sent) is None and _is_same(sent, got):
         return Severity.CONVERTED
@@ -230,6 +230,13 @@ def _in_items(sent: Any, got: Any, path: str, built: bool) -> Iterator[Differenc
         yield from differences(item, other, f"{path}[{index}]", built=built)
 
 
+def _is_compared(value: Any, name: str) -> bool:
+    """False for a field that a dataclass or an attrs class leaves out of `==`."""
+    if attributes := getattr(type(value), "__attrs_attrs__", None):
+        return bool(getattr(attributes, name).eq)
+    return getattr(getattr(value, "__dataclass_fields__", {}).get(name), "compare", True)
+
+
 def _in_fields(sent: Any, got: Any, path: str, names: list[str]) -> Iterator[Difference]:
     model = is_model(type(sent))
     for name in names:
@@ -239,7 +246,7 @@ def _in_fields(sent: Any, got: Any, path: str, names: list[str]) -> Iterator[Dif
             found.append(Difference(Severity.LOST, f"{path}.{name} would not arrive"))
         if found and model and type(sent).model_fields[name].exclude and not is_secret(item):
             yield Difference(Severity.LOST, f"{path}.{name} is excluded, so it would not arrive")
-        elif getattr(getattr(sent, "__dataclass_fields__", {}).get(name), "compare", True):
+        elif _is_compared(sent, name):
             yield from found
         if model and name in got.model_fields_set and is_left_to_default(sent, name):
             yield Difference(Severity.DEGRADED, f"{path}.{name} is unset, but would arrive as set")

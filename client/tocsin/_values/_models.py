@@ -1,6 +1,7 @@
 """Writes pydantic models in the form that validates back to the same model.
 
 A model's usual dump is for output: it has serialization aliases, computed fields and defaults.
+This module works with every release of pydantic 2, which `make check-oldest` tests.
 """
 
 from __future__ import annotations
@@ -22,6 +23,22 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
+def generic_origin(kind: Any) -> Any:
+    """`Page` for the model `Page[int]`, whose instances can be equal. Otherwise the type itself."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def _fields(kind: Any) -> Any:
+    """The fields of a pydantic model or dataclass, by name."""
+    return kind.model_fields if is_model(kind) else getattr(kind, "__pydantic_fields__", {})
+
+
+def _computed_fields(model: Any) -> Any:
+    fields = type(model).model_computed_fields
+    # Early releases define it only for instances, and later ones deprecate that.
+    return model.model_computed_fields if isinstance(fields, property) else fields
+
+
 def is_secret(value: object) -> bool:
     return hasattr(type(value), "get_secret_value")
 
@@ -40,9 +57,9 @@ def is_left_to_default(model: Any, name: str) -> bool:
     # Any other factory, such as `date.today`, may return another value on the worker.
     if not isinstance(value, list | dict | set | frozenset | tuple) or value:
         return False
-    return are_equal(
-        value, field.get_default(call_default_factory=True, validated_data=vars(model))
-    )
+    takes_data = hasattr(type(model), "__pydantic_fields__")  # both came with pydantic 2.10
+    options = {"validated_data": vars(model)} if takes_data else {}
+    return are_equal(value, field.get_default(call_default_factory=True, **options))
 
 
 def are_equal(one: Any, other: Any) -> bool:
@@ -60,8 +77,11 @@ def as_input(value: Any, dumped: Any) -> Any:
     if isinstance(dumped, dict) and (is_model(kind) or dataclasses.is_dataclass(kind)):
         written: dict[str, Any] = {}
         for name, item in dumped.items():
-            if not (is_model(kind) and is_left_to_default(value, name)):
-                put_field(written, kind, name, as_input(getattr(value, name, None), item))
+            if is_model(kind) and (
+                name in _computed_fields(value) or is_left_to_default(value, name)
+            ):
+                continue
+            put_field(written, kind, name, as_input(getattr(value, name, None), item))
         return written
     if isinstance(value, dict) and isinstance(dumped, dict) and len(value) == len(dumped):
         return dict(zip(dumped, map(as_input, value.values(), dumped.values()), strict=True))
@@ -74,7 +94,7 @@ def as_input(value: Any, dumped: Any) -> Any:
 
 def put_field(target: dict[str, Any], kind: Any, name: str, item: Any) -> None:
     """Stores a field's value where validation looks for it."""
-    alias = getattr(getattr(kind, "__pydantic_fields__", {}).get(name), "validation_alias", None)
+    alias = getattr(_fields(kind).get(name), "validation_alias", None)
     if getattr(kind, "model_config", {}).get("validate_by_alias") is False:
         alias = None
     alias = getattr(alias, "choices", [alias])[0]
@@ -110,11 +130,11 @@ def fields_by_key(value: Any, names: list[str]) -> dict[Any, str | None] | None:
     if is_model(kind):
         keys = {name: name for name in names if name in value.model_fields_set}
         keys.update(dict.fromkeys(value.model_extra or ()))
-        for name, computed in kind.model_computed_fields.items():
-            keys[name] = keys[computed.alias or name] = None
+        for name, field in _computed_fields(value).items():
+            keys[name] = keys[field.alias or name] = None
     elif getattr(kind, "__pydantic_config__", {}).get("extra") == "allow":
         return None
-    for name, field in getattr(kind, "__pydantic_fields__", {}).items():
+    for name, field in _fields(kind).items():
         for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):
             path = getattr(alias, "path", [alias])
             keys[path[0]] = name if len(path) == 1 else None

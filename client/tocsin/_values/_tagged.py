@@ -18,7 +18,13 @@ from typing import Any
 from tocsin._values import _json
 from tocsin._values._annotations import is_union, needs_pydantic, pydantic_adapter, without_aliases
 from tocsin._values._compare import differences
-from tocsin._values._models import fields_by_key, is_left_to_default, is_model, put_field
+from tocsin._values._models import (
+    fields_by_key,
+    generic_origin,
+    is_left_to_default,
+    is_model,
+    put_field,
+)
 
 TAG = "tocsin.tagged.v1"
 
@@ -64,7 +70,7 @@ def _write(value: Any, annotation: Any) -> Any:
         return json.loads(_json.encode(value))
     if typing.is_typeddict(annotation):
         return {name: _write(item, fields[name]) for name, item in value.items()}
-    if type(value) is not (origin or annotation):
+    if generic_origin(type(value)) is not generic_origin(origin or annotation):
         raise TypeError(f"expected {annotation}")
     items_by_name = {name: getattr(value, name) for name in fields}
     if is_model(annotation):
