@@ -7,6 +7,7 @@ import os
 import weakref
 from typing import ClassVar
 
+from tocsin._transport.green_threads import require_real_threads
 from tocsin.errors import ConfigError
 
 
@@ -20,6 +21,8 @@ class Forks:
     @classmethod
     def check(cls) -> None:
         """Raises ConfigError if opening a channel could hang."""
+        if not cls._used:  # A poller that has already started has a real thread.
+            require_real_threads()
         if cls._inherited:
             raise ConfigError(
                 "this process was forked after its parent had called a node, which gRPC does not "

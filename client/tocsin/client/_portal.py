@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 from tocsin._transport.channel import quiet_poller
+from tocsin._transport.green_threads import require_real_threads
 
 _T = TypeVar("_T")
 
@@ -74,6 +75,7 @@ class Portal:
         with self._lock:
             loop = self._loop
             if loop is None:
+                require_real_threads()
                 started: queue.SimpleQueue[asyncio.AbstractEventLoop] = queue.SimpleQueue()
                 self._thread = threading.Thread(
                     target=self._main, args=(started,), name="tocsin-client", daemon=True

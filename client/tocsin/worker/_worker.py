@@ -27,6 +27,7 @@ from typing import Any, Literal, TypeVar, overload
 
 from tocsin._platform.clock import boottime
 from tocsin._transport.channel import Router, quiet_poller, resolve
+from tocsin._transport.green_threads import require_real_threads
 from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
@@ -361,6 +362,7 @@ class Worker(Application):
                 printed, and the exit code is 2.
         """
         try:
+            require_real_threads()
             resolve(self.endpoints, self.credentials)
             self._secrets()
         except ConfigError as error:
@@ -390,6 +392,7 @@ class Worker(Application):
             ConfigError: The endpoints, credentials or `secrets_dir` are unusable.
             RuntimeError: The worker has no handlers, or is already running.
         """
+        require_real_threads()
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Router(nodes()), log_urls), FLUSH_S
         session = self._open(lambda: Router(nodes()), logs=logs)
