@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits
 from tocsin_node.core.rules import limits
+from tocsin_node.leader.dispatch.explain import ALL_STUCK
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.planning import pause_causes
 from tocsin_node.planning.causes import RepairPeriod
@@ -106,6 +107,8 @@ class Stall:
         return self.repair.to_ms if self.repair else 0
 
     def fix_for(self, job: str) -> str:
+        if self.kind is NO_WORKER and self.message.startswith(ALL_STUCK):
+            return "restart the workers that tocsin worker list shows as stuck"
         return self.fix or self.kind.fix.format(subject=self.subject, job=job)
 
 
