@@ -5,6 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from tests.support import transfers
 from tests.support.machine import NAME, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
@@ -212,6 +213,11 @@ def test_every_failure_is_stored_or_counted_and_a_restored_replica_agrees(seed):
                 edit(m, job, payload=b"p" * (size % 7), keep_runs=3 * (size == 1))
             else:
                 wait(m, 12)
+        if roll * 1_000 % 1 < 0.03:
+            before = transfers.view(live.state, "a")
+            for m in both:
+                m.state = transfers.move(m.state, ("a", "b"))
+            assert transfers.view(live.state, "a") == before
         assert snapshot(twin.state) == snapshot(live.state)
         twin.state = restore(snapshot(live.state))
         assert twin.state.usage.payloads == live.state.usage.payloads

@@ -330,11 +330,15 @@ class LimitsConfig(Section):
     pending_runs: Count = Field(
         default=1_000_000, description="Maximum pending runs in the cluster."
     )
-    runs_per_job: Count = Field(default=20, description="History: finished runs kept per job.")
+    runs_per_job: Count = Field(
+        default=20,
+        description="History: finished runs kept per job, besides failed triggered runs.",
+    )
     run_retention_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "3650d"))] = Field(
         default=30 * DAY_MS,
         alias="run_retention",
-        description="History: how long finished runs are kept.",
+        description="History: how long finished runs are kept. A job's newest run, and those "
+        "within its `keep_runs`, then lose only their input and output.",
     )
     finished_runs: Count = Field(
         default=1_000_000, description="History: finished runs kept in the cluster."

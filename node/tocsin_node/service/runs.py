@@ -264,7 +264,9 @@ class RunService(ServiceBase):
         sweep = dataclasses.replace(
             sweep, current_definition=current, ignore_needs=request.ignore_needs
         )
-        return run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
+        response = run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
+        response.dropped_count = await self._sweeps.dropped_count(sweep)
+        return response
 
     async def RescheduleRun(  # noqa: N802
         self, request: run_pb2.RescheduleRunRequest, context: CallContext

@@ -346,6 +346,14 @@ def notifications(groups: Iterable[StallGroup]) -> Iterator[Finding]:
         yield Finding("notifications", subject, message, Level.WARNING, group.stall.fix)
 
 
+def undone(groups: Iterable[StallGroup]) -> Iterator[Finding]:
+    """Warns of failed work that later successes would hide."""
+    for group in groups:
+        stall = group.stall
+        message = stall.message if group.jobs else f"{stall.message} ({stall.run_count} in all)"
+        yield Finding("undone", stall.subject or "jobs", message, Level.WARNING, stall.fix)
+
+
 def _stalled(group: StallGroup) -> str:
     parts = [group.stall.message + (f" (run {run})" if (run := group.stall.blocked_by) else "")]
     if group.stall.run_count:

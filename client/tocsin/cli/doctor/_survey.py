@@ -106,6 +106,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
         yield from _checks.stuck_slots(workers)
         try:
             stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
+            undone = client.list_stalls(undone=True)
         except ApiError as error:
             yield from _checks.queues(found, workers, ())
             yield from _checks.hosts(workers)
@@ -116,6 +117,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
     yield from _checks.hosts(workers)
     yield from _checks.stalls(stalls, queues)
     yield from _checks.notifications(unheard)
+    yield from _checks.undone(undone)
 
 
 def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:

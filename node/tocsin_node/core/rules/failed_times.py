@@ -85,6 +85,6 @@ def _open_windows(state: State, job: Job, upstream: str) -> Iterator[tuple[int, 
 
 def _known_times(state: State, job: str) -> list[int]:
     """The last nominal time of each of a job's ledger ranges and stored runs, sorted."""
-    runs = map(state.runs.__getitem__, state.runs_by_job.get(job, ()))
+    runs = state.ordinary_runs(job)
     times = [run.covers_to_ms or 0 for run in runs if run.cause in SCHEDULED_CAUSES]
     return sorted(times + [kept.to_ms for kept in state.ledger[job].ranges])

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from tocsin_node.core.command import SendWithheld
-from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, RunState
+from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, LastRun, Run, RunState
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules import failed_times, holds, notifications, overdue, silence, withheld
 from tocsin_node.core.silence import Recipient
@@ -110,7 +110,10 @@ def _overdue(state: State, job: Job, event: Event) -> Iterator[Event]:
     if (run := overdue.oldest_late(state, job)) is not None:
         yield overdue.event_of(state, job, run)
     if not event.run:
-        runs = map(state.runs.__getitem__, state.runs_by_job.get(job.name, ()))
+        runs: list[Run | LastRun] = [
+            *state.ordinary_runs(job.name),
+            *state.last_runs.get(job.name, ()),
+        ]
         skipped_ms = event.time_ms - job.template.finish_within_ms
         ends = (run.end_time_ms or 0 for run in runs if run.state is RunState.SUCCEEDED)
         if max(ends, default=0) < skipped_ms:
