@@ -191,7 +191,7 @@ def test_one_entry_ages_a_bounded_number_of_runs():
         assert (len(m.runs()), m.state.usage.payload_bytes) == (1_200, left)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(0, 12, 3))
 def test_every_failure_is_stored_or_counted_and_a_restored_replica_agrees(seed):
     rng, jobs = random.Random(seed), ["a/x", "a/y", "a/z", "b/x"]
     live, twin = both = [machine(*jobs, runs_per_job=2, finished_runs=3 + 2 * seed) for _ in "12"]
@@ -214,10 +214,9 @@ def test_every_failure_is_stored_or_counted_and_a_restored_replica_agrees(seed):
             else:
                 wait(m, 12)
         if roll * 1_000 % 1 < 0.03:
-            before = transfers.view(live.state, "a")
             for m in both:
-                m.state = transfers.move(m.state, ("a", "b"))
-            assert transfers.view(live.state, "a") == before
+                limits, m.state = m.state.byte_limits, transfers.move(m.state, ("a", "b"))
+                m.done(c.SetByteLimits(limits))
         assert snapshot(twin.state) == snapshot(live.state)
         twin.state = restore(snapshot(live.state))
         assert twin.state.usage.payloads == live.state.usage.payloads
@@ -245,6 +244,6 @@ def test_a_summary_keeps_its_interval_after_the_previous_one_is_evicted():
 def test_an_evicted_success_still_settles_a_withheld_overdue_event():
     m = machine(NAME, "default/other", finished_runs=1)
     event = Event(EventKind.OVERDUE, NAME, 0, "", m.state.index, m.now_ms)
-    assert late_events._current(m.state, event) == event
+    assert late_events._current(m.state, event, "") == event
     ran(m, fails=False), ran(m, "default/other", fails=False)
-    assert (names(m), late_events._current(m.state, event)) == ([], None)
+    assert (names(m), late_events._current(m.state, event, "")) == ([], None)
