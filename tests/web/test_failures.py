@@ -1,7 +1,9 @@
 """How the pages show failures and blocked work, and what they offer to do about them."""
 
+import asyncio
 import json
 import re
+import threading
 from datetime import timedelta
 
 import pytest
@@ -104,6 +106,22 @@ async def test_a_queue_without_a_worker_is_listed_once(site):
     assert waiting.startswith("No worker No worker serves queue 'gpu' · 2 runs waiting")
     assert idle.startswith("No worker Queues that no worker serves spare")
     assert ">No workers<" not in await site.page("/queues")
+
+
+async def test_stuck_slots_are_shown_with_their_worker(site):
+    worker, started, released = Worker(slots=1), threading.Event(), threading.Event()
+    worker.add_handler("hang", lambda ctx: started.set() or released.wait())
+    await site.cluster.serve(worker)
+    await site.client.apply_job(Job(name="hang", handler="hang"))
+    run = await site.client.trigger("hang")
+    try:
+        assert await asyncio.to_thread(started.wait, 30)
+        await site.cluster.expire_lease(run.name)
+        await site.cluster.advance("2m", while_running=True)
+        assert "1 stuck" in await site.page("/queues")
+        assert "stuck handlers take every slot" in " ".join(await problems(site))
+    finally:
+        released.set()
 
 
 def test_late_runs_stay_listed_unless_a_stall_explains_them():

@@ -547,7 +547,8 @@ class Worker(Application):
         except BaseException as caught:
             error = caught
         if (returned := self._returned) is not None and session.stuck_count():
-            _exit.ensure_exit(returned, within=FLUSH_S, code=int(error is not None))
+            with contextlib.suppress(RuntimeError):  # no thread can be started
+                _exit.ensure_exit(returned, within=FLUSH_S, code=int(error is not None))
 
         def finish() -> None:
             if finished.done():

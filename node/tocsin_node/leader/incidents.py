@@ -79,7 +79,7 @@ class Incidents(LeaderLoop):
         self._ids = itertools.count(1)
         self._is_wanted = False
         self._is_asleep = False
-        self._scanned_ms, self._scanned = 0, (0, 0)
+        self._scanned_ms, self._scanned = 0, (0, 0, 0)
         replica.subscribe(self._on_changes)
 
     @property
@@ -89,8 +89,9 @@ class Incidents(LeaderLoop):
             return max(self._scanned_ms + LOOK_MS, self._replica.clock.now_ms() + 1)
         return self._timers.next_ms
 
-    def _inputs(self) -> tuple[int, int]:
-        return self._replica.state.index, len(self._sessions)
+    def _inputs(self) -> tuple[int, int, int]:
+        stuck = sum(session.stuck for session in self._sessions)
+        return self._replica.state.index, len(self._sessions), stuck
 
     def _on_stop(self) -> None:
         self._timers, self._by_route, self._is_wanted = _Timers(), JobsByRoute(), False

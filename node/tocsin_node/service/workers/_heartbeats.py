@@ -73,12 +73,14 @@ class Heartbeats:
         for each in heartbeat.stopping:
             message = each.message.encode()[:MESSAGE_BYTES_MAX].decode(errors="ignore")
             stack = each.stack.encode()[-STACK_BYTES_MAX:].decode(errors="ignore")
+            # Like any traceback, it ends with the error, because clients print only one of the two.
+            traceback = stack and f"{stack.rstrip()}\nstuck: {message}\n"
             self._leases.note_stopping(
                 each.lease.run,
                 each.lease.fencing_token,
                 instance_id,
                 message or "the handler did not stop",
-                run_pb2.AttemptDetails(traceback=stack).SerializeToString(),
+                run_pb2.AttemptDetails(traceback=traceback).SerializeToString(),
             )
         self._waiting.append(
             _Unanswered(sender, instance_id, heartbeat.seq, leases, named, renewed)
