@@ -4,17 +4,21 @@ Run it for a new release, or to extend the fixtures. It takes the source from gi
 working tree.
 """
 
+import contextlib
 import json
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
 from scripts.write_release_cluster import write_cluster
+from scripts.write_release_crash import write_crash
 from scripts.write_release_shards import write_shards
 
 from tests.release.single_node import metrics_after_use, single_node
-from tests.support.released import RELEASES, ROOT, V0_1, Release, extract, python
+from tests.support.cron_jobs import cron_job, manifest
+from tests.support.released import RELEASES, ROOT, V0_1, V0_4, Release, extract, python
 
 
 def lines(value: Any, depth: int = 3) -> str:
@@ -55,11 +59,28 @@ def save_shards(release: Release, released: dict[str, str], folder: Path) -> Non
         write_shards(release.data / "sharded.tar.gz", released, folder)
 
 
+def save_crash(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release == V0_4:
+        write_crash(release.data / "crashed.tar.gz", released, folder)
+
+
+def save_handover(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release.schema >= 7:
+        folder.mkdir()
+        (folder / "all.json").write_text(manifest(cron_job()))
+        command = "import", "kubernetes", "all.json", "--start", "2090-01-01T03:00:30Z"
+        with contextlib.chdir(folder):
+            python(released, "-m", "tocsin", *command)
+        shutil.copytree(folder / "imported", release.data / "imported", dirs_exist_ok=True)
+
+
 PARTS = {
     "interface": save_interface,
     "data": save_data,
     "cluster": save_cluster,
     "shards": save_shards,
+    "crash": save_crash,
+    "handover": save_handover,
 }
 
 

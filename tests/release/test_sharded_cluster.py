@@ -17,7 +17,7 @@ from scripts.write_release_cluster import address
 from tests.release.test_secured_cluster import events, output
 from tests.support.cluster import PATIENCE_S
 from tests.support.issuer import issuer
-from tests.support.released import RELEASES, until_shards_use
+from tests.support.released import RELEASES, shifted_clock, until_shards_use
 from tests.support.shard_processes import ShardedCluster
 from tocsin import AsyncClient, NotAllowed
 from tocsin.shards import MoveState
@@ -29,11 +29,6 @@ __all__ = ["issuer"]
 pytestmark = pytest.mark.parametrize("release", RELEASES[2:], ids=str)
 TEAMS = ("stays", "away", "moving")
 DOWNTIME_S = 7_200
-# Tocsin reads `time_ns`. `time` stays real, because gRPC computes deadlines from it.
-SHIFTED_CLOCK = """
-import time
-time.time_ns = lambda real=time.time_ns: real() + {0} * 10**9
-"""
 ADDRESS = re.compile(r"127\.1\.\d+\.\d+:(\d+)")
 
 
@@ -52,14 +47,13 @@ class Unpacked(Scratch):
             text = file.read_text().replace(self.expected["issuer"], issuer.url)
             file.write_text(ADDRESS.sub(lambda old: f"{host}:{int(old[1]) + offset}", text))
         self.shift_s = round(self.expected["time"] + DOWNTIME_S - time.time())
-        (folder / "clock").mkdir()
-        (folder / "clock/sitecustomize.py").write_text(SHIFTED_CLOCK.format(self.shift_s))
+        self.clock = shifted_clock(folder, self.shift_s)
 
     def config_of(self, node_id):
         return self.folder / "fixture" / node_id / "cluster.yaml"
 
     def client_environment(self):
-        variables = {"PYTHONPATH": self.folder / "clock", "EFFECTS": self.effects_file}
+        variables = {"PYTHONPATH": self.clock, "EFFECTS": self.effects_file}
         return super().client_environment() | {key: str(each) for key, each in variables.items()}
 
     def client(self, credentials):

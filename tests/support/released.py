@@ -6,8 +6,10 @@ The released source comes from the git history and runs on the current environme
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import functools
 import itertools
+import json
 import os
 import subprocess
 import sys
@@ -23,6 +25,11 @@ from tocsin_node.verify.scratch import Scratch
 
 ROOT = Path(__file__).parents[2]
 SMALL_LOG = SETTINGS.replace("raft: {", "raft: {snapshot_every: 1MiB, ")
+# Tocsin reads `time_ns`. `time` stays real, because gRPC computes deadlines from it.
+SHIFTED_CLOCK = """
+import time
+time.time_ns = lambda real=time.time_ns: real() + {0} * 10**9
+"""
 
 
 @dataclass(frozen=True)
@@ -82,6 +89,14 @@ def python(variables: dict[str, str], *arguments: str | Path) -> str:
     return done.stdout
 
 
+def shifted_clock(parent: Path, shift_s: int) -> Path:
+    """Returns a folder that moves the clock of each process that has it in PYTHONPATH."""
+    folder = parent / f"clock{shift_s:+}"
+    folder.mkdir()
+    (folder / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(shift_s))
+    return folder
+
+
 class MixedCluster(ProcessCluster):
     """A cluster in which each node runs either the released or the current code."""
 
@@ -122,16 +137,25 @@ def release() -> Release:
 
 
 @pytest.fixture
-def released(release: Release, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+def released(
+    release: Release, tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
+) -> dict[str, str]:
     """Environment variables under which a Python process imports the released code."""
-    return _extract_once(tmp_path_factory.getbasetemp(), release)
+    base = tmp_path_factory.getbasetemp()
+    return _extract_once(base.parent if hasattr(pytestconfig, "workerinput") else base, release)
 
 
 @functools.cache
 def _extract_once(parent: Path, release: Release) -> dict[str, str]:
+    """All test processes share the folder, so that its source is compiled once."""
     folder = parent / f"release-{release}"
     folder.mkdir(exist_ok=True)
-    return extract(folder, release.commit)
+    variables = folder / "variables.json"
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not variables.exists():
+            variables.write_text(json.dumps(extract(folder, release.commit)))
+    return json.loads(variables.read_text())
 
 
 @pytest.fixture
