@@ -10,7 +10,7 @@ PROCESSES = $(or $(JOBS),$(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1
 SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 # A test that hangs fails with its name and its threads' stacks. The long tests of `make chaos` have no limit.
 TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
-# The main suite is every folder that has no target of its own. tests/tiers.py divides it in two.
+# The main suite is every folder that has no target of its own. tests/tiers.py divides it.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
 CLIENT_SUITE := $(addprefix tests/,apps cli client crontab imports inputs supervisor testing tracing worker workers)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
@@ -42,7 +42,7 @@ test-slow: .venv/.installed .tools/interop/.installed .tools/zensical/.installed
 test-newest: .tools/newest/.installed ## run the quick tests of the client and workers on the newest Python; needs micromamba
 	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
-test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/run
+test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/packages
 	rm -rf build/hosts .tools/hosts
 	$(BIN)/python -m hatchling build --target wheel --directory build/hosts
 	$(PYTHON) -m venv --without-pip .tools/hosts
@@ -56,7 +56,7 @@ test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP A
 test-browser: .tools/browser/.installed ## test the dashboard in a browser; needs chromium and npm
 	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m pytest tests/browser $(TIME_LIMIT) $(ARGS)
 
-test-system: .venv/.installed ## run the tests that need root, the packages in .ci/run or the whole machine
+test-system: .venv/.installed ## run the tests that need root, the packages in .ci/packages or the whole machine
 	$(BIN)/python -m pytest tests/system $(TIME_LIMIT) $(ARGS)
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
@@ -128,7 +128,7 @@ bench-peers: .venv/.installed .tools/peers/.installed ## compare with other queu
 
 # Each of these tests says how to play a failing seed again. The times are for two cores without other
 # work; on a busy machine, they are far longer.
-chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 times larger: two hours
+chaos: .venv/.installed ## hours of faults and random tests; LIST=1 prints the stages, STAGE=soak runs one, CONTINUE=1 resumes
 ifeq ($(SIM),scheduler)
 # Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
 	$(BIN)/python -m tests.scheduler_sim $(ARGS)
@@ -152,27 +152,8 @@ else ifdef RAFT
 # The Raft layer alone: a hundred kills of 3 and of 5 nodes, damage, cuts; half an hour.
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)
 else
-	@mkdir -p build
-# The table comes at the end, whatever the random tests find.
-	@echo 'first random histories and requests: about 75 minutes; random workloads: about 10; then drills: about 40'
-	@set -x; failed=; \
-	$(BIN)/python -m tests.sim.membership || failed=1; \
-	$(BIN)/python -m tests.scheduler_sim || failed=1; \
-	$(BIN)/python -m tests.product_sim || failed=1; \
-	$(BIN)/python -m tests.product_sim.sharded --seeds 500 || failed=1; \
-	$(BIN)/python -m tests.shards.move_sim || failed=1; \
-	TOCSIN_TEST_SEED=$${TOCSIN_TEST_SEED:-$$(date +%s)} TOCSIN_FUZZ_SEED=$${TOCSIN_FUZZ_SEED:-$$(date +%s)} \
-	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
-	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
-	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule \
-	  tests/planning/test_backfill.py tests/api/test_bad_input.py $(SIDE_BY_SIDE) --dist worksteal $(ARGS) || failed=1; \
-	TOCSIN_COMMAND_REPEATS=20 $(BIN)/python -m pytest tests/supervisor/test_like_cron.py -q || failed=1; \
-	$(BIN)/python -m pytest tests/chaos/test_raft.py -k damage -s || failed=1; \
-	$(BIN)/python -m pytest tests/chaos/test_shapes.py -s || failed=1; \
-	{ make .tools/kubernetes/.installed && $(BIN)/python -m pytest $(LONG_HANDOVER); } || failed=1; \
-	$(BIN)/tocsin verify --all --seeds $${SEEDS:-3} --at-once $(or $(filter-out 0,$(JOBS)),$(if $(JOBS),1,2)) \
-	  --json build/chaos.json --html build/chaos.html || failed=1; \
-	{ set +x; } 2>/dev/null; [ -z "$$failed" ] || { echo 'something was broken: see above' >&2; exit 1; }
+	@SIDE_BY_SIDE='$(SIDE_BY_SIDE)' LONG_HANDOVER='$(LONG_HANDOVER)' \
+	  scripts/chaos.sh $(if $(LIST),--list) $(if $(CONTINUE),--continue) $(STAGE)
 endif
 
 clean: ## remove what make made: environments, caches, build output

@@ -7,11 +7,14 @@ import os
 import signal
 import sys
 from collections.abc import Generator
+from pathlib import Path
 
 import pysyncobj.syncobj
 import pytest
 
 from tests import tiers
+from tests.leftovers import Leftovers
+from tests.stage_report import StageReport
 
 pytest.register_assert_rewrite("tests.support")
 
@@ -45,10 +48,13 @@ LONG_FIRST = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=("quick", "slow"), help="run one tier; see tests/tiers.py")
+    parser.addoption("--tier", choices=tiers.TIERS, help="run one tier; see tests/tiers.py")
+    parser.addini("fail_on_leftovers", "see tests/leftovers.py", type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(StageReport(config))
+    config.pluginmanager.register(Leftovers())
     config.addinivalue_line("markers", "slow: takes over a second, or needs more than Python")
     config.addinivalue_line("markers", "quick: runs in `make test` although its file is slow")
     # A shell's background jobs ignore Ctrl-C, which the processes of tests would inherit.
@@ -81,6 +87,12 @@ def pytest_collection() -> Generator[None, object, object]:
             return (yield)
     finally:
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Saves the quick tier from importing files that have no test for it."""
+    is_candidate = config.getoption("tier") == "quick" and collection_path.match("test_*.py")
+    return True if is_candidate and tiers.is_wholly_slow(collection_path) else None
 
 
 @pytest.hookimpl(tryfirst=True)  # before -k, which must not change the tier of a seed

@@ -1,8 +1,10 @@
-"""The division of the main suite between `make test` and `make test-slow`."""
+"""The division of the main suite into tiers."""
 
 import os
 import subprocess
 import sys
+
+import pytest
 
 from tests import tiers
 
@@ -53,6 +55,17 @@ def test_each_test_is_in_exactly_one_tier(tmp_path):
     assert collect(tmp_path, "--tier=quick") == quick
     assert collect(tmp_path, "--tier=slow") == slow
     assert collect(tmp_path) == quick | slow
+
+
+@pytest.mark.slow
+def test_only_counted_seeds_are_left_to_the_long_runs(tmp_path):
+    lists = {"many": range(50), "few": range(9), "chosen": [*range(20), 77]}
+    tests = (
+        f"@pytest.mark.parametrize('seed', {seeds})\ndef test_{name}(seed): ...\n"
+        for name, seeds in lists.items()
+    )
+    (tmp_path / "test_seeds.py").write_text("import pytest\n" + "".join(tests))
+    assert collect(tmp_path, "--tier=seeds") == {"few[8]", *(f"many[{n}]" for n in range(10, 50))}
 
 
 def test_the_lists_name_files_that_exist():

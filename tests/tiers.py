@@ -1,8 +1,12 @@
-"""Divides the main suite between `make test` and `make test-slow`. Each test is in one tier.
+"""Divides the main suite into tiers: quick (`make test`), slow (`make test-slow`) and seeds.
 
 A test is slow if it has the `slow` mark or a `skipif` mark, or if its `seed` parameter is not among
 its first two. Otherwise it is slow if its file is, unless it has the `quick` mark. A file is slow
 if it is listed in `SLOW_PATHS` or imports one of `SLOW_HARNESSES`.
+
+Of a `seed` parameter that counts from 0, those two tiers keep the first fifth, and at least
+`KEPT_SEEDS`. `make chaos` runs the rest. Any other list of seeds is kept whole, so that is the
+place for seeds that found a bug.
 """
 
 import functools
@@ -11,7 +15,9 @@ from collections import defaultdict
 from pathlib import Path
 
 TESTS = Path(__file__).parent
+TIERS = ("quick", "slow", "seeds")
 QUICK_SEEDS = 2
+KEPT_SEEDS = 8
 
 # These start node processes or several shards, or need the git history or a system program.
 SLOW_HARNESSES = (
@@ -103,14 +109,27 @@ SLOW_PATHS = (
 
 def divide(items):
     """Returns the tests by tier, in their given order."""
-    tiers = {"quick": [], "slow": []}
+    tiers = {tier: [] for tier in TIERS}
     seeds = defaultdict(list)
     for item in items:
         slow = _is_late_seed(item, seeds[item.parent, item.name.partition("[")[0]]) or _is_slow(
             item
         )
-        tiers["slow" if slow else "quick"].append(item)
+        tiers["seeds" if _is_surplus_seed(item) else "slow" if slow else "quick"].append(item)
     return tiers
+
+
+def is_wholly_slow(path):
+    return _is_slow_file(path) and "mark.quick" not in path.read_text(encoding="utf-8")
+
+
+def _is_surplus_seed(item):
+    for mark in item.iter_markers("parametrize"):
+        if mark.args[:1] == ("seed",):
+            seeds = list(mark.args[1])
+            kept = max(KEPT_SEEDS, len(seeds) // 5)
+            return seeds == list(range(len(seeds))) and item.callspec.params["seed"] in seeds[kept:]
+    return False
 
 
 def _is_late_seed(item, first_seeds):

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# The stages of `make chaos`, which sets the variables. Each test prints how to repeat a failing seed.
+set -euo pipefail
+
+python='.venv/bin/python -u -m'
+pytest="$python pytest"
+now=$(date +%s)
+larger=(
+  "TOCSIN_TEST_SEED=${TOCSIN_TEST_SEED:-$now}" "TOCSIN_FUZZ_SEED=${TOCSIN_FUZZ_SEED:-$now}"
+  "TOCSIN_HISTORIES=${TOCSIN_HISTORIES:-20}" "TOCSIN_ZONES=${TOCSIN_ZONES:-600}"
+  "TOCSIN_ORACLE_COMPARISONS=${TOCSIN_ORACLE_COMPARISONS:-400000}" "TOCSIN_FUZZ=${TOCSIN_FUZZ:-10}"
+)
+random=(tests/{properties,clock/test_histories.py,schedule,planning/test_backfill.py,api/test_bad_input.py})
+drills="--seeds ${SEEDS:-3} --at-once $((${JOBS:-2} ? ${JOBS:-2} : 1))"
+
+stages=(
+  --stage seeds 'make test-slow ARGS=--tier=seeds'
+  --stage membership "$python tests.sim.membership"
+  --stage scheduler "$python tests.scheduler_sim"
+  --stage product "$python tests.product_sim"
+  --stage long "$python tests.product_sim.long --seeds 300"
+  --stage sharded "$python tests.product_sim.sharded --seeds 500"
+  --stage shards "$python tests.shards.move_sim"
+  --stage fuzz "$python tests.fuzz"
+  --stage random "${larger[*]} $pytest ${random[*]} $SIDE_BY_SIDE --dist worksteal ${ARGS:-}"
+  --stage commands "TOCSIN_COMMAND_REPEATS=20 $pytest tests/supervisor/test_like_cron.py -q"
+  --stage damage "$pytest tests/chaos/test_raft.py -k damage -s"
+  --stage shapes "$pytest tests/chaos/test_shapes.py -s"
+  --stage soak "$pytest tests/chaos/test_soak.py -s"
+  --stage handover "make .tools/kubernetes/.installed && $pytest $LONG_HANDOVER"
+  --stage drills "$python tocsin verify --all $drills --json build/chaos.json --html build/chaos.html"
+)
+exec .venv/bin/python -m scripts.stages --folder build/chaos --repeat 'make chaos STAGE=' "${stages[@]}" "$@"
