@@ -275,3 +275,17 @@ async def test_a_step_that_is_always_rejected_is_proposed_ever_more_rarely(p, mo
     assert tries[5] - tries[4] > 150
     await p.cluster.advance(1)
     assert p.of("a") == ["01 01:00"]
+
+
+async def test_a_repaired_time_meets_a_need_although_later_failures_fill_the_results(
+    p, monkeypatch
+):
+    monkeypatch.setattr(retention, "RESULTS_MAX", 1)
+    await p.job("ingest", "0 1,2 * * *", keep_runs=1)
+    await p.job("report", "0 3 * * *", "ingest")
+    await skip(p, ["ingest", "report"], "01 12:00")
+    p.broken |= {f"ingest 0{each} 01:00" for each in (2, 3, 4)}
+    await p.to("05 12:00")
+    await p.client.repair("report", day(1), day(1, 3))
+    await p.to("05 13:00")
+    assert await shown(p, "report", 1) == ["succeeded"]

@@ -282,7 +282,7 @@ class _Upstream:
         if part is not None:
             listed = part.between(after_ms, question.until_ms)
             if self._state.reruns[question.rerun].is_repair:  # The ledger has the last word.
-                listed = {ms: listed[ms] for ms in listed if self._ledger.range_at(ms) is None}
+                listed = {ms: listed[ms] for ms in listed if self._lacks_result(ms, listed[ms])}
                 if self._state.schema >= schemas.LASTING_RESULTS:
                     listed = {ms: self._reader.at(ms) or listed[ms] for ms in listed}
             results.update(listed)
@@ -295,6 +295,14 @@ class _Upstream:
             times = queued.queued(after_ms, question.until_ms)
             results.update(dict.fromkeys(times, RunState.PENDING))
         return results
+
+    def _lacks_result(self, time_ms: int, repaired: RunState) -> bool:
+        """Whether the ledger lacks a time, or the success that a repair recorded was dropped."""
+        return self._ledger.range_at(time_ms) is None or (
+            repaired is RunState.SUCCEEDED
+            and time_ms <= self._reader.floor_ms()
+            and self._reader.at(time_ms) is None
+        )
 
     def _stretches(
         self, question: Question, after_ms: int

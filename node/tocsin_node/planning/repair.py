@@ -26,7 +26,7 @@ from tocsin_node.planning import graph, windows
 from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Judge
-from tocsin_node.planning.states import JobStates, stale_times
+from tocsin_node.planning.states import END_MS, JobStates, stale_times
 from tocsin_node.planning.timeline import TimeState
 
 TIMES_MAX = 200_000  # examined by one survey
@@ -224,6 +224,13 @@ class Survey:
         queued = self._queued(job, first_ms, last_ms)
         states, found = JobStates(self.state, job), Findings(job, not self.may_run(job.name))
         yield from states.load(first_ms, last_ms)
+        if full and not job.template.schedules:
+            # A run can cover times of the period although its nominal time is outside.
+            full = Span(
+                0 if full.first_ms <= first_ms else full.first_ms,
+                END_MS if last_ms <= full.last_ms else full.last_ms,
+            )
+            first_ms, last_ms = 0, END_MS
         awaited = self._awaited_failures(job, first_ms, last_ms)
         abandoned = stale_times(self.state, job, first_ms, last_ms)
         for shown in states.times(first_ms, last_ms):

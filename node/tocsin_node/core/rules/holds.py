@@ -30,6 +30,7 @@ from tocsin_node.core.model import (
     utc_text,
 )
 from tocsin_node.core.rules import restores
+from tocsin_node.core.store import after_results
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -235,6 +236,8 @@ def cover(state: State, job: Job, new: Run) -> bool:
         or newest.state is not RunState.PENDING
         or not same_execution(state.spec_of(newest), job.spec)
         or 0 < min(_first_ms(newest), _first_ms(new)) <= restores.time_ms(state)
+        # A merged run has a result for one time only, so the failure would never be replaced.
+        or any(after_results.repeats_failure(state, run) for run in (newest, new))
     ):
         state.pauses[job.name] = replace(pause, newest=new.name)
         return False

@@ -7,6 +7,8 @@ run ends. Evenly spaced times with the same result share a `Series`, and a healt
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -45,15 +47,67 @@ def run_ended(state: State, run: Run, period: Period) -> None:
     if state.schema < schemas.AFTER_RESULTS or (job := state.job(run.job)) is None:
         return
     kept, time_ms = of(state, run.job, upstream_job(run)), period.nominal_time_ms
-    may_have_result = time_ms <= kept.floor_ms or kept.at(time_ms) is not None
-    if run.state is RunState.CANCELLED and not run.last_token and may_have_result:
+    old = kept.at(time_ms)
+    if run.state is RunState.CANCELLED and not run.last_token and (old or time_ms <= kept.floor_ms):
+        if old and not _contains(old.period(time_ms), period):
+            _put(state, job, _with_covered_failure(kept, period, run.state))
         return
+    # The period of runs that a hold merged can have gaps.
+    if run.state is RunState.SUCCEEDED and period.count > 1 and run.covers_count <= 1:
+        kept = _settled(kept, period)
+    kept = with_result(kept, _single(time_ms, period, run.state))
+    if old and old.result is not RunState.SUCCEEDED and not _contains(period, old.period(time_ms)):
+        kept = _with_covered_failure(kept, old.period(time_ms), old.result)
+    _put(state, job, kept)
+
+
+def repeats_failure(state: State, run: Run) -> bool:
+    """Whether a run is for an inherited time whose stored result is not a success."""
+    period = run.origin.inherited
+    old = period and of(state, run.job, upstream_job(run)).at(period.nominal_time_ms)
+    return old is not None and old.result is not RunState.SUCCEEDED
+
+
+def _contains(outer: Period, inner: Period) -> bool:
+    return outer.from_ms <= inner.from_ms and inner.to_ms <= outer.to_ms
+
+
+def _single(time_ms: int, period: Period, result: RunState) -> Series:
     shape = time_ms - period.from_ms, period.to_ms - time_ms, period.count
-    _put(state, job, with_result(kept, Series(time_ms, time_ms, 1, run.state, shape)))
+    return Series(time_ms, time_ms, 1, result, shape)
+
+
+def _within(kept: AfterResults, period: Period) -> Iterator[tuple[Series, range]]:
+    """Each series that has runs wholly within a period, with their nominal times."""
+    start = bisect_left(kept.series, period.from_ms, key=lambda each: each.last_ms)
+    for row in takewhile(lambda each: each.first_ms <= period.to_ms, kept.series[start:]):
+        if times := row.between(period.from_ms + row.shape[0] - 1, period.to_ms - row.shape[1]):
+            yield row, times
+
+
+def _settled(kept: AfterResults, period: Period) -> AfterResults:
+    """Gives a covering run's success to the unsuccessful times in its period."""
+    for row, times in list(_within(kept, period)):
+        if row.result is not RunState.SUCCEEDED:
+            new = replace(row, first_ms=times[0], last_ms=times[-1], result=RunState.SUCCEEDED)
+            kept = with_result(kept, new)
+    return kept
+
+
+def _with_covered_failure(kept: AfterResults, period: Period, result: RunState) -> AfterResults:
+    """Keeps the result of an unsuccessful covering run whose nominal time has another one.
+
+    It is needed until every covered time has a result of its own. The ends of the period are the
+    only other times known here, so it moves to a free end, or else keeps the nominal time.
+    """
+    if sum(len(times) * row.shape[2] for row, times in _within(kept, period)) >= period.count:
+        return kept
+    free = (end_ms for end_ms in (period.to_ms, period.from_ms) if kept.at(end_ms) is None)
+    return with_result(kept, _single(next(free, period.nominal_time_ms), period, result))
 
 
 def with_result(kept: AfterResults, new: Series) -> AfterResults:
-    """Sets the result of the one time in `new`, and drops the oldest series beyond the limit."""
+    """Sets the result of one time, or of part of a series. Drops the oldest beyond the limit."""
     rows, time_ms = kept.series, new.first_ms
     start = end = bisect_left(rows, time_ms, key=lambda each: each.last_ms)
     middle = [new]
@@ -61,7 +115,7 @@ def with_result(kept: AfterResults, new: Series) -> AfterResults:
         end += 1
         if before := old.between(old.first_ms - 1, time_ms - 1):
             middle.insert(0, replace(old, last_ms=before[-1]))
-        if after := old.between(time_ms, old.last_ms):
+        if after := old.between(new.last_ms, old.last_ms):
             middle.append(replace(old, first_ms=after[0]))
     merged = list(rows[:start])
     for row in (*middle, *rows[end : end + 1]):

@@ -1,0 +1,82 @@
+"""An `after` run that covers several times decides the result of each."""
+
+import pytest
+
+from tests.testing import test_forgetting
+from tests.testing.test_forgetting import follower, shown
+from tests.testing.test_needs import day
+from tests.testing.test_repair import DAILY, repaired
+from tocsin_node.core.rules import holds
+
+p = test_forgetting.p
+
+# The covering run is named after its last time with `LATEST`, and after its first with `ALL`.
+NOMINAL = pytest.mark.parametrize(("misfire", "nominal"), [("LATEST", 3), ("ALL", 1)])
+
+
+async def fail_three_days_at_once(p, misfire, nominal):
+    await p.job("extract", DAILY, misfire_policy=misfire, overlap_policy="QUEUE_ONE")
+    await follower(p, "load", "extract")
+    await p.client.pause_job("extract")
+    await p.to("03 12:00")
+    p.broken.add(f"load 0{nominal} 01:00")
+    await p.client.resume_job("extract")
+    await p.to("03 13:00")
+    p.broken.clear()
+    (run,) = await p.cluster.runs("load")
+    assert run.state == "FAILED"
+
+
+async def run_again(p, first, last):
+    await p.client.backfill("extract", day(first), day(last, 1), again=True)
+    await p.cluster.advance("1m")
+
+
+@NOMINAL
+async def test_a_repair_of_a_covered_time_retries_the_covering_run(p, misfire, nominal):
+    await fail_three_days_at_once(p, misfire, nominal)
+    plan = await p.client.repair("extract", day(2), day(2, 23))
+    assert (plan.complete, plan.run_count) == (False, 1)
+    await p.cluster.advance("1m")
+    assert [run.state for run in await p.cluster.runs("load")] == ["SUCCEEDED"]
+
+
+@NOMINAL
+async def test_the_success_of_one_time_leaves_the_others_failed(p, misfire, nominal):
+    await fail_three_days_at_once(p, misfire, nominal)
+    await run_again(p, nominal, nominal)
+    assert await shown(p, "load", nominal) == ["succeeded"]
+    plan, after = await repaired(p, "extract", day(1))
+    assert (plan.run_count, after.complete) == (1, True)
+    (run,) = await p.cluster.runs("load")
+    assert (run.covers_from_time, run.covers_to_time) == (day(1, 1), day(3, 1))
+
+
+@NOMINAL
+async def test_a_success_for_each_time_settles_the_covering_failure(p, misfire, nominal):
+    await fail_three_days_at_once(p, misfire, nominal)
+    await run_again(p, 1, 3)
+    assert await shown(p, "load", 1, 3) == ["succeeded"] * 3
+
+
+async def test_a_covering_success_settles_the_failure_of_one_time(p):
+    await fail_three_days_at_once(p, "LATEST", 3)
+    p.broken.add("load 02 01:00")
+    await run_again(p, 2, 2)
+    await repaired(p, "extract", day(3))
+    assert await shown(p, "load", 2) == ["succeeded"]
+
+
+async def test_a_hold_does_not_hide_the_new_result_of_a_failed_time(p, monkeypatch):
+    monkeypatch.setattr(holds, "HELD_MAX", 1)
+    await p.job("extract", DAILY)
+    await follower(p, "load", "extract")
+    p.broken |= {"load 01 01:00", "load 02 01:00"}
+    await p.to("02 12:00")
+    p.broken.clear()
+    await p.client.pause_job("load", hold=True)
+    await run_again(p, 1, 1)
+    await p.to("03 12:00")
+    await p.client.resume_job("load")
+    await p.to("03 13:00")
+    assert await shown(p, "load", 1, 3) == ["succeeded", "failed", "succeeded"]
