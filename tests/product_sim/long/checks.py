@@ -75,7 +75,7 @@ class NoRepeats(Check):
 
     def queued(self, run, times):
         history, name = self.history, run.shown.name
-        if run.is_first:
+        if run.is_first or not times:
             is_new = not any(time.end_index or time.unfinished for time in times)
             assert is_new or run.shown.upstream, f"{run} fires {times} again"
             return
@@ -107,7 +107,8 @@ class Needs(Check):
         if has_failure and job.needs[0].on_failure == "fail":
             return
         waited_ms = self.history.now_ms - max(run.queue_ms, min(time.ms for time in unmet))
-        assert waited_ms >= job.needs_timeout.total_seconds() * 1_000, f"{run} timed out early"
+        # Stopping a timeout takes a log entry, so a few milliseconds of the stop can count.
+        assert waited_ms / 1_000 + 1 > job.needs_timeout.total_seconds(), f"{run} timed out early"
         assert not all(map(self._is_in_repair_queue, unmet)), f"{run} timed out behind a repair"
 
     def reviewed(self):

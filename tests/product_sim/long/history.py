@@ -56,6 +56,7 @@ class Life:
     paused: bool = False
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
+    triggers_ms: list = field(default_factory=list)  # due times of runs with no scheduled time
     last_runs: list = field(default_factory=list)  # that ended in the same entry
 
 
@@ -221,6 +222,8 @@ class History:
     def _queue(self, run, times):
         run.queue_ms, run.queue_index, run.input_index = self.state.time_ms, self.index, self.index
         self._tell("queued", run, times)
+        if not times:
+            run.life.triggers_ms.append(run.shown.due_time_ms)
         run.times = []
         self._take(run, times)
 

@@ -10,6 +10,11 @@ def may_be_unknown(history, time):
     return time.ms < history.now_ms - LEDGER_MS or is_crowded_out(history, time)
 
 
+def may_vanish(history, time):
+    """pipelines.md: a time from before its job existed appears only while its result is kept."""
+    return time.ms < history.jobs[time.job].create_ms and is_crowded_out(history, time)
+
+
 def is_crowded_out(history, time):
     """history.md: whether later ranges, versions or failures can have filled the job's ledger."""
     life = history.jobs[time.job]

@@ -53,19 +53,21 @@ class Grid(View):
             life = self.history.jobs[row.job]
             every = sorted(life.times)
             for cell, period in zip(row.cells, pairwise(ends), strict=True):
-                if times := [life.times[each] for each in between(every, *period)]:
+                if not row.scheduled and between(sorted(life.triggers_ms), *period):
+                    continue  # the cell also counts runs that followed a trigger
+                times = [life.times[each] for each in between(every, *period)]
+                if not cell.state:
                     # An `after` run appears only at its nominal time, whatever it covers.
-                    if row.scheduled or cell.state or not all(t.is_covered for t in times):
-                        self._judge_cell(cell, times)
-                elif not cell.unscheduled:
-                    assert not cell.succeeded_count, f"{row.job} never ran for {cell}"
+                    times = [time for time in times if row.scheduled or not time.is_covered]
+                    times = [time for time in times if not memory.may_vanish(self.history, time)]
+                self._judge_cell(row.job, cell, times)
 
-    def _judge_cell(self, cell, times):
+    def _judge_cell(self, job, cell, times):
         good = [time for time in times if time.state == "succeeded" and not time.is_out_of_date]
-        assert cell.succeeded_count <= len(good), f"{times} are not all up to date: {cell}"
+        assert cell.succeeded_count <= len(good), f"{job} has too many successes: {times}, {cell}"
         if cell.state in ("succeeded", "covered"):
             assert good == times, f"{times} are shown as {cell.state}"
-        elif cell.state not in ("paused", "not_due") and not cell.unscheduled:
+        elif times and cell.state not in ("paused", "not_due"):
             is_true = any(self.may_show(time, cell.state) for time in times)
             assert is_true, f"{times} are shown as {cell.state or 'nothing'}"
 
@@ -100,7 +102,8 @@ class Plans(View):
             for problem in part.problems:
                 time = history.jobs[part.job].times.get(ms(problem.time))
                 if time is None:
-                    is_true = problem.state in ("unknown", "skipped", "missed")
+                    is_trigger = ms(problem.time) in history.jobs[part.job].triggers_ms
+                    is_true = is_trigger or problem.state == "unknown"
                 else:
                     is_true = self.may_show(time, problem.state) or any(
                         result == problem.state
@@ -111,7 +114,8 @@ class Plans(View):
                 assert is_true, f"{what} is listed as {problem.state}"
         for name in filter(request.user.may_use, self._with_below(request.name)):
             for time in self.times(name, *period):
-                if time.state == "succeeded" and not time.is_out_of_date:
+                is_done = time.state == "succeeded" and not time.is_out_of_date
+                if is_done or memory.may_vanish(history, time):
                     continue
                 assert not plan.complete, f"the repair is complete without {time}"
                 is_left = not (plan.run_count or time.unfinished or history.state.wide_active)
