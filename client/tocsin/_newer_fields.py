@@ -7,6 +7,7 @@ sends such a field, and a node does not forward one to a leader that may be too 
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
@@ -62,6 +63,8 @@ _SCHEMAS = {
 }
 _NEWEST = max(FIELDS)
 _ENCODED_JOBS = "tocsin.v1.ApplyJobsRequest.Columns.definitions"
+# An older leader would assign runs with these keys in their payload to workers that reject them.
+_HTTP_KEYS = {"oauth2": 8, "expect_text": 8, "expect_json": 8, "poll_until": 8}
 
 
 class NewerField(NamedTuple):
@@ -78,6 +81,8 @@ def newest_field(request: Message, known: int) -> NewerField | None:
 
 
 def _set_fields(message: Message) -> Iterator[NewerField]:
+    for payload in _http_payloads(message):
+        yield from _http_keys(payload)
     for field, value in message.ListFields():
         if (schema := _SCHEMAS.get(field.full_name)) is not None and not _is_zero_duration(value):
             yield NewerField(schema, field.name)
@@ -88,6 +93,30 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
             items = [value] if isinstance(value, Message) else value
         for item in items:
             yield from _set_fields(item)
+
+
+def _http_payloads(message: Message) -> list[bytes]:
+    if isinstance(message, job_pb2.ApplyJobsRequest.Columns):
+        jobs = enumerate(map(_decoded_job, message.definitions))
+        http = {place for place, job in jobs if job.handler == "http"}
+        pairs = zip(message.places, message.payloads, strict=False) if http else ()
+        return [payload for place, payload in pairs if place in http]
+    return (
+        [message.payload] if isinstance(message, job_pb2.Job) and message.handler == "http" else []
+    )
+
+
+def _http_keys(payload: bytes) -> list[NewerField]:
+    named = [key for key in _HTTP_KEYS if key.encode() in payload]  # saves decoding most payloads
+    try:
+        found = json.loads(payload) if named else None
+    except (ValueError, RecursionError):
+        return []
+    return [
+        NewerField(_HTTP_KEYS[key], key)
+        for key in named
+        if isinstance(found, dict) and key in found
+    ]
 
 
 def _is_zero_duration(value: object) -> bool:

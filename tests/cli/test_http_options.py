@@ -9,8 +9,12 @@ from click.testing import CliRunner
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster
+from tocsin.v1 import job_pb2
+from tocsin_node.web.pages.definition import definition_of
 
 URL = "https://example.com/"
+OAUTH2 = {"token_url": URL, "client_id": "1234", "secret_name": "key"}
+CLIENT = " ".join(f"--oauth2 {key}={value}" for key, value in OAUTH2.items())
 
 
 @pytest.fixture(scope="module")
@@ -33,6 +37,14 @@ def run(cluster, line, code=0, stdin=None):
         ("--request-timeout 30s", "request_timeout: 30s", {"timeout_s": 30}),
         ("--redirects-max 2", "redirects_max: 2", {"redirects_max": 2}),
         ("--secret-header X=key", "secret_headers: {X: key}", {"secret_headers": {"X": "key"}}),
+        (CLIENT, f"oauth2: {json.dumps(OAUTH2)}", {"oauth2": OAUTH2}),
+        ("--expect-text true", "expect_text: true", {"expect_text": "true"}),
+        ("--expect-json ok=true", "expect_json: ok=true", {"expect_json": "ok=true"}),
+        (
+            "--poll-until 200 --poll-fail 's=a|b' --poll-interval 1m --poll-url-json 0",
+            "poll_until: 200\npoll_fail: s=a|b\npoll_interval: 1m\npoll_url_json: 0",
+            {"poll_until": 200, "poll_fail": "s=a|b", "poll_interval_s": 60, "poll_url_json": "0"},
+        ),
     ],
 )
 def test_options_keys_and_export_agree(cluster, options, keys, payload):
@@ -69,6 +81,18 @@ def test_subscriptions_store_only_names(cluster, options, payload, shown):
         (f"job create x --url {URL} --request-timeout 0s", "--request-timeout"),
         (f"job create x --url {URL} --secret-header X=../key", "--secret-header: expected"),
         (f"job create x --url {URL} --secret-header X=key --header x=1", "plain header"),
+        (f"job create x --url {URL} --oauth2 client_id=a", "missing token_url, secret_name"),
+        (f"job create x --url {URL} {CLIENT} --oauth2 auth=jwt", "basic or post"),
+        (f"job create x --url {URL} {CLIENT} --header authorization=1", "Authorization header"),
+        (f"job create x --url {URL} --expect-json ok", "--expect-json: got 'ok', expected PATH"),
+        (f"job create x --url {URL} --expect-json ok==true", "expected PATH=VALUE"),
+        (f"job create x --url {URL} --poll-until state!=busy", "PATH=VALUE"),
+        (f"job create x --url {URL} --poll-until $.state=done", "PATH=VALUE"),
+        (f"job create x --url {URL} --poll-until 202", "other than 202"),
+        (f"job create x --url {URL} --poll-fail 500", "--poll-fail: needs --poll-until"),
+        (f"job create x --url {URL} --poll-until 200 --poll-interval 0s", "--poll-interval: got"),
+        (f"job create x --url {URL} --expect-text ''", "--expect-text: got ''"),
+        (f"job create x --url {URL} --expect-text ok --method HEAD", "no body"),
         ("job create x --command true --redirects-max 1", "needs --url"),
         (f"notification create x --destination {URL}", "destination: expected"),
         ("notification create x --destination a --url-secret b", "one destination"),
@@ -83,3 +107,24 @@ def test_subscriptions_store_only_names(cluster, options, payload, shown):
 def test_invalid_options(cluster, line, message, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)  # no cluster file, so no worker can start
     assert message in run(cluster, line, code=2)
+
+
+def test_an_update_changes_only_the_named_settings(cluster):
+    run(cluster, f"job create patched --url {URL} {CLIENT} --poll-until 200 --poll-interval 1s")
+    run(cluster, "job update patched --oauth2 scope=read --unset poll-until")
+    exported = yaml.safe_load(run(cluster, "job export patched"))
+    assert exported["http"] == {"url": URL, "oauth2": OAUTH2 | {"scope": "read"}}
+
+
+@pytest.mark.parametrize("key", ["client_secret", "secret_name", "token_url"])
+def test_an_error_does_not_repeat_a_misplaced_secret(cluster, key):
+    job = {"job": "x", "url": URL, "oauth2": OAUTH2 | {key: "the~value"}}
+    error = run(cluster, "job apply -f -", code=2, stdin=json.dumps(job))
+    assert (key in error, "the~value" in error) == (True, False)
+
+
+def test_the_dashboard_shows_the_settings():
+    payload = {"url": URL, "oauth2": OAUTH2, "poll_until": 200, "poll_interval_s": 2}
+    job = job_pb2.Job(name="a/b", handler="http", payload=json.dumps(payload).encode())
+    expected = {"oauth2_secret_name": "key", "poll_until": "200", "poll_interval": "2s"}
+    assert expected.items() <= definition_of(job, None).settings.items()

@@ -12,7 +12,7 @@ from tocsin_node.leader.stalls.diagnosis import Diagnosis
 
 @pytest.fixture(autouse=True)
 def payload_names_a_feature(monkeypatch):
-    monkeypatch.setattr(features, "required_by", lambda run: ("x",) if run.payload else ())
+    monkeypatch.setattr(features, "required_by", lambda run, _: ("x",) if run.payload else ())
 
 
 @virtual

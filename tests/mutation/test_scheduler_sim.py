@@ -62,7 +62,7 @@ MUTATIONS = (
     Mutation(
         "an edited run goes to a worker of its old queue",
         Dispatcher._assign,
-        "not session.serves(run)",
+        "not session.serves(run, state.payload_of(run))",
         "False",
         noticed_by=_by(checks.ExecutedAsRecorded),
     ),

@@ -9,8 +9,7 @@ import pytest
 
 from tests.support.http_site import Site, ok, reply
 from tests.workers.test_http import WITHIN, call, failure
-from tocsin.workers import _http_transport
-from tocsin.workers import http as worker
+from tocsin.workers import _http_sender, _http_transport
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError, check_url
 from tocsin.workers.secrets import Secrets
 
@@ -98,7 +97,7 @@ def test_the_attempt_timeout_governs_unless_the_job_sets_one(site, monkeypatch, 
     limits = []
     monkeypatch.setattr("tocsin.Context.remaining", lambda self: 600)
     monkeypatch.setattr(
-        worker, "call_until_stopped", lambda _, send, limit: limits.append(limit) or send()
+        _http_sender, "call_until_stopped", lambda _, send, limit: limits.append(limit) or send()
     )
     call({"url": site.url, **own})
     assert limits == [pytest.approx(expected, abs=1)]

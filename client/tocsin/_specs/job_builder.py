@@ -10,7 +10,7 @@ from tocsin._specs.cron_dialects import translate
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_fields import (
     ATTRIBUTE_FIELDS,
-    FIELDS,
+    PAYLOAD_KEYS,
     SCHEDULE_FIELDS,
     WORK_FIELDS,
     Field,
@@ -168,21 +168,19 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
 
 def _http_payload(options: Mapping[str, Any]) -> bytes:
     """Builds the payload for --url. An error names the option at fault."""
-    body: str | None = options["body"]
-    method = options["method"] or ("POST" if body is not None else "GET")
-    timeout = options["request_timeout"]
+    fields = {
+        PAYLOAD_KEYS.get(field.key, field.key): field
+        for field in WORK_FIELDS
+        if "url" in (field.key, field.requires)
+    }
+    parts: dict[str, Any] = {"timeout_s": None}
+    for key, field in fields.items():
+        if (value := options[field.key]) is not None:
+            parts[key] = value.total_seconds() if isinstance(value, timedelta) else value
+    parts["method"] = (options["method"] or ("POST" if "body" in parts else "GET")).upper()
     try:
-        return HttpPayload(
-            url=options["url"],
-            method=method.upper(),
-            headers=options["headers"],
-            body=body,
-            secret_headers=options["secret_headers"],
-            timeout_s=None if timeout is None else timeout.total_seconds(),
-            redirects_max=options["redirects_max"] or 0,
-        ).to_json_bytes()
+        return HttpPayload(**parts).to_json_bytes()
     except HttpPayloadError as error:
-        part, _, told = str(error).partition(": ")
-        key = "request_timeout" if part == "timeout_s" else part.partition(".")[0]
-        flag = next(field.flag for field in FIELDS if field.key == key)
+        part, _, told = str(error).replace("needs poll_until", "needs --poll-until").partition(": ")
+        flag = fields[part.partition(".")[0]].flag
         raise SpecError(f"{flag}: {told}") from error

@@ -200,6 +200,52 @@ WORK_FIELDS = (
         default="0",
         requires="url",
     ),
+    Field(
+        "oauth2",
+        Pairs("KEY=VALUE"),
+        "OAuth2 client credentials for --url: token_url, client_id and secret_name, and "
+        "optionally scope, audience and auth.",
+        requires="url",
+    ),
+    Field(
+        "expect_text",
+        Text("TEXT"),
+        "Fail unless the response from --url contains this text.",
+        requires="url",
+    ),
+    Field(
+        "expect_json",
+        Text("PATH=VALUE"),
+        "Fail unless the response from --url has this JSON value, such as ok=true.",
+        requires="url",
+    ),
+    Field(
+        "poll_until",
+        Text("CONDITION"),
+        "Follow a 202 from --url to its status URL, until that returns this JSON value or HTTP "
+        "status, such as state=done or 200.",
+        requires="url",
+    ),
+    Field(
+        "poll_fail",
+        Text("CONDITION"),
+        "With --poll-until, fail the run on this JSON value or HTTP status.",
+        requires="url",
+    ),
+    Field(
+        "poll_interval",
+        DURATION,
+        "With --poll-until, the time between polls.",
+        default="5s",
+        requires="url",
+    ),
+    Field(
+        "poll_url_json",
+        Text("PATH"),
+        "With --poll-until, the JSON value of the 202 that holds the status URL.",
+        default="the Location header",
+        requires="url",
+    ),
     Field("handler", Text("NAME"), "Name of a handler in your own worker.", completes="handlers"),
     Field(
         "payload",
@@ -208,6 +254,13 @@ WORK_FIELDS = (
         requires="handler",
     ),
 )
+
+# The keys of work fields in a built-in handler's payload, where they differ.
+PAYLOAD_KEYS = {
+    "kill_grace": "kill_grace_s",
+    "request_timeout": "timeout_s",
+    "poll_interval": "poll_interval_s",
+}
 
 # Also accepted by `tocsin job preview`.
 EXCLUSION_FIELDS = (

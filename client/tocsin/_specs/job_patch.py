@@ -10,7 +10,14 @@ from typing import Any
 
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
-from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, FIELDS, SCHEDULE_FIELDS, WORK_FIELDS, Field
+from tocsin._specs.job_fields import (
+    ATTRIBUTE_FIELDS,
+    FIELDS,
+    PAYLOAD_KEYS,
+    SCHEDULE_FIELDS,
+    WORK_FIELDS,
+    Field,
+)
 from tocsin._specs.payload import check_params
 from tocsin._specs.values import PARAM, Pairs
 from tocsin.client._handlers import with_overlap_for_needs
@@ -25,11 +32,11 @@ _BUILT_IN: Mapping[str, tuple[str, Any]] = {
     shell_payload.HANDLER: ("command", shell_payload.ShellPayload),
     http_payload.HANDLER: ("url", http_payload.HttpPayload),
 }
-_PAYLOAD_KEYS = {"kill_grace": "kill_grace_s", "request_timeout": "timeout_s"}
 _CLEARED_WITH = {
-    "each_host": "host_wait",
-    "exclude": "on_excluded",
-    "concurrency_key": "max_per_key",
+    "each_host": ("host_wait",),
+    "exclude": ("on_excluded",),
+    "concurrency_key": ("max_per_key",),
+    "poll_until": ("poll_fail", "poll_interval", "poll_url_json"),
 }
 
 
@@ -52,7 +59,7 @@ class Patch:
             if dot:
                 self._removed.setdefault(field.key, set()).add(item)
             else:
-                self._cleared |= {field.key, _CLEARED_WITH.get(field.key, field.key)}
+                self._cleared |= {field.key, *_CLEARED_WITH.get(field.key, ())}
         self._named = {*self._given, *self._cleared, *self._removed}
         if not self._named:
             raise SpecError("nothing to change: give an option, or use tocsin job edit")
@@ -157,7 +164,7 @@ class Patch:
             try:
                 parts = json.loads(payload_type.from_json_bytes(job.payload).to_json_bytes())
                 for field in named:
-                    key = _PAYLOAD_KEYS.get(field.key, field.key)
+                    key = PAYLOAD_KEYS.get(field.key, field.key)
                     value = self._value(field, parts.pop(key, None))
                     if isinstance(value, timedelta):
                         value = value.total_seconds()

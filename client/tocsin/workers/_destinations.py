@@ -23,9 +23,9 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Overloaded
 from tocsin.worker._secrets import Masker, Secrets, namespace_of, url_parts
 from tocsin.workers._blocking import call_until_stopped
+from tocsin.workers._http_sender import parse_retry_after
 from tocsin.workers._messages import Style, link_of, message_of
 from tocsin.workers._pacing import RATE_LIMITED, Pacer
-from tocsin.workers.http import parse_retry_after
 
 TIMEOUT_S = 60.0
 RECIPIENTS_MAX = 900  # the most that a checkpoint can record

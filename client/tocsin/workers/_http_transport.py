@@ -15,7 +15,7 @@ import threading
 import time
 import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import httpcore
@@ -28,11 +28,13 @@ from tocsin.workers._addresses import (
     matches_host,
     resolved,
 )
+from tocsin.workers._http_conditions import MISSING, decoded
 from tocsin.workers._http_connections import Connection, IdleConnections
 from tocsin.workers._http_sockets import start_connecting, wait_until_connected
 from tocsin.workers.http_payload import check_url
 
 KEPT_BYTES_MAX = 1024 * 1024  # of a response; the rest is read and discarded
+TAIL_BYTES = 64 * 1024
 NEXT_ADDRESS_AFTER_S = 5.0
 _NOT_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python's own codecs
 _IDEMPOTENT = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PUT"})  # RFC 9110, section 9.2.2
@@ -76,11 +78,24 @@ def _proxy_settings(url: str, tls: ssl.SSLContext | None) -> httpcore.Proxy:
 
 @dataclass(frozen=True)
 class Response:
-    """A final response, with lower-case header names and the start of its body."""
+    """A final response, with lower-case header names and the start of its body.
+
+    Attributes:
+        tail: the end of a body that was too long to keep.
+    """
 
     status: int
     headers: Mapping[str, str]
     body: bytes
+    tail: bytes = b""
+
+    @functools.cached_property
+    def json(self) -> object:
+        """The decoded body, or MISSING if it is invalid or was too long to keep."""
+        return MISSING if self.tail else decoded(self.text().removeprefix("\ufeff"))
+
+    def contains(self, text: str) -> bool:
+        return text in self.text() or text in replace(self, body=self.tail).text()
 
     def text(self) -> str:
         """The body in its declared charset, or else as UTF-8."""
@@ -103,7 +118,7 @@ class _Request(NamedTuple):
 
 
 class Transport(httpcore.NetworkBackend):
-    """The connections of one attempt, one at a time. Any thread may call `abort`.
+    """The connection of one request. Any thread may call `abort`.
 
     Args:
         idle: connections that this attempt may reuse and add to. Only direct, idempotent requests
@@ -203,15 +218,16 @@ class Transport(httpcore.NetworkBackend):
         headers = [(name, text.encode("latin-1").strip()) for name, text in fields.items()]
         with sender.stream(method, url, headers=headers, content=body) as response:
             self.has_response = True
-            data = bytearray()
+            data, tail, size = bytearray(), b"", 0
             # Hanging up early could stop an endpoint that reports progress while it works.
             for chunk in response.iter_stream():
                 self._check_active()
                 data += chunk[: KEPT_BYTES_MAX - len(data)]
+                tail, size = (tail + chunk)[-TAIL_BYTES:], size + len(chunk)
         received = {
             name.decode().lower(): text.decode("latin-1") for name, text in response.headers
         }
-        return Response(response.status, received, bytes(data))
+        return Response(response.status, received, bytes(data), tail if size > len(data) else b"")
 
     def abort(self) -> None:
         """Closes the current connection and prevents further requests."""

@@ -1,4 +1,4 @@
-"""The payload of the handler `http`: one request, and the statuses that count as success.
+"""The payload of the handler `http`: one request, and what counts as its success.
 
     {"url": "https://example.com/report?day={{nominal_time}}", "method": "POST",
      "headers": {"Content-Type": "application/json"}, "body": "{\"run\": \"{{run}}\"}",
@@ -15,13 +15,14 @@ import json
 import re
 import string
 import urllib.parse
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
 from tocsin.params import text_of
 from tocsin.worker._secrets import NAME_RULE, is_secret_name
+from tocsin.workers._http_conditions import LENGTH_MAX, Condition, parse_path
 
 HANDLER = "http"
 METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"})
@@ -30,6 +31,9 @@ HEADERS_MAX = 64
 HEADER_LENGTH_MAX = 8 * 1024
 REDIRECTS_MAX = 10
 TIMEOUT_S_MAX = 86_400.0
+POLL_INTERVAL_S = 5.0
+POLL_INTERVAL_S_MIN = 0.1
+POLL_INTERVAL_S_MAX = 3_600.0
 PLACES = frozenset(
     {
         "attempt",
@@ -72,6 +76,15 @@ _PLACE = re.compile(r"\{\{\s*([A-Za-z_]*)\s*\}\}")
 _STATUS_CLASS = re.compile(r"[1-5]xx")
 _HOST_LABELS = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 _NO_BODY = frozenset({"GET", "HEAD"})
+_OAUTH2_REQUIRED = ("token_url", "client_id", "secret_name")
+_OAUTH2_KEYS = (*_OAUTH2_REQUIRED, "scope", "audience", "auth")
+_POLL_SETTINGS = ("poll_fail", "poll_interval_s", "poll_url_json")
+# Older workers reject unknown keys, and 0.1.0 a null timeout.
+_OMITTED_IF_UNSET = (
+    *("secret_headers", "timeout_s", "oauth2", "expect_text", "expect_json", "poll_until"),
+    *_POLL_SETTINGS,
+)
+_CONDITION = "PATH=VALUE, such as ok=true or jobs.0.state=done|skipped"
 
 
 class HttpPayloadError(TocsinError, ValueError):
@@ -89,6 +102,15 @@ class HttpPayload:
             in JSON, only the attempt timeout applies.
         redirects_max: how many are followed; 0: a redirect is an answer like any other.
         secret_headers: by header, the name of the worker's secret that holds its value.
+        oauth2: client credentials for a bearer token: `token_url`, `client_id` and `secret_name`,
+            and optionally `scope`, `audience` and `auth` (`basic` or `post`).
+        expect_text: text that the final response must contain.
+        expect_json: a condition that it must meet, such as `ok=true`.
+        poll_until: follows a 202 to its status URL, until that meets this condition or returns
+            this status.
+        poll_fail: the condition or status with which the polled work has failed.
+        poll_interval_s: between polls, seconds; None: 5.
+        poll_url_json: the path of the status URL in the body of the 202; None: use its headers.
 
     Raises:
         HttpPayloadError: a field is invalid.
@@ -103,6 +125,13 @@ class HttpPayload:
     timeout_s: float | None = 30.0
     redirects_max: int = 0
     secret_headers: Mapping[str, str] = field(default_factory=dict)
+    oauth2: Mapping[str, str] = field(default_factory=dict)
+    expect_text: str | None = None
+    expect_json: str | None = None
+    poll_until: int | str | None = None
+    poll_fail: int | str | None = None
+    poll_interval_s: float | None = None
+    poll_url_json: str | None = None
 
     def __post_init__(self) -> None:
         check_url(self.url)
@@ -124,6 +153,10 @@ class HttpPayload:
             raise _wrong("timeout_s", self.timeout_s, f"above 0, at most {TIMEOUT_S_MAX:g}")
         if type(self.redirects_max) is not int or not 0 <= self.redirects_max <= REDIRECTS_MAX:
             raise _wrong("redirects_max", self.redirects_max, f"0 to {REDIRECTS_MAX}")
+        if self.oauth2 != {}:
+            self._check_oauth2()
+        self._check_expectations()
+        self._check_polling()
 
     @classmethod
     def from_json_bytes(cls, data: bytes) -> HttpPayload:
@@ -150,8 +183,9 @@ class HttpPayload:
         }
         value["headers"] = dict(self.headers)
         value["secret_headers"] = dict(self.secret_headers)
-        for name in ("secret_headers", "timeout_s"):
-            if not value[name]:  # 0.1.0 workers reject unknown keys and a null timeout
+        value["oauth2"] = dict(self.oauth2)
+        for name in _OMITTED_IF_UNSET:
+            if not value[name]:
                 del value[name]
         for name in ("expected_status", "retryable_status"):
             value[name] = list(value[name])
@@ -174,6 +208,76 @@ class HttpPayload:
         for name in self.secret_headers:
             if name.lower() in plain:
                 raise HttpPayloadError(f"secret_headers: {name} is also given as a plain header")
+
+    def _check_oauth2(self) -> None:
+        """No error quotes a value, which could be the secret itself."""
+        settings, keys = self.oauth2, ", ".join(_OAUTH2_KEYS)
+        if not isinstance(settings, Mapping):
+            raise HttpPayloadError(f"oauth2: expected an object with the keys {keys}")
+        for key, value in settings.items():
+            if key not in _OAUTH2_KEYS:
+                raise _wrong("oauth2", key, f"one of the keys {keys}")
+            if not (isinstance(value, str) and 0 < len(value) <= URL_LENGTH_MAX):
+                raise HttpPayloadError(
+                    f"oauth2: {key} must be text of 1 to {URL_LENGTH_MAX} characters"
+                )
+            if not value.isprintable() or _PLACE.search(value):
+                raise HttpPayloadError(f"oauth2: {key} must be one line, without placeholders")
+        if missing := [key for key in _OAUTH2_REQUIRED if key not in settings]:
+            raise HttpPayloadError(f"oauth2: missing {', '.join(missing)}")
+        try:
+            check_url(settings["token_url"])
+        except HttpPayloadError:
+            raise HttpPayloadError(
+                "oauth2: token_url must be an http or https URL without a user name or password"
+            ) from None
+        if not is_secret_name(settings["secret_name"]):
+            raise HttpPayloadError(f"oauth2: secret_name must be {NAME_RULE}")
+        if settings.get("auth", "basic") not in ("basic", "post"):
+            raise HttpPayloadError("oauth2: auth must be basic or post")
+        if "authorization" in map(str.lower, (*self.headers, *self.secret_headers)):
+            raise HttpPayloadError("oauth2: cannot be used with an Authorization header")
+
+    def _check_expectations(self) -> None:
+        _check_text("expect_text", self.expect_text, str, "text")
+        _check_text("expect_json", self.expect_json, Condition.parse, _CONDITION)
+        for key in ("expect_text", "expect_json"):
+            if getattr(self, key) and self.method == "HEAD" and self.poll_until is None:
+                raise HttpPayloadError(f"{key}: the response to HEAD has no body")
+
+    def _check_polling(self) -> None:
+        """Also gives each number one form, so that equal settings have equal bytes."""
+        for key in _POLL_SETTINGS:
+            if self.poll_until is None and getattr(self, key) is not None:
+                raise HttpPayloadError(f"{key}: needs poll_until")
+        for key in ("poll_until", "poll_fail"):
+            value = getattr(self, key)
+            if value is not None and re.fullmatch("(?!202)[2-5][0-9][0-9]", str(value)):
+                object.__setattr__(self, key, int(value))
+            else:
+                _check_text(
+                    key, value, Condition.parse, f"a status other than 202, or {_CONDITION}"
+                )
+        _check_text("poll_url_json", self.poll_url_json, parse_path, "a path, such as links.status")
+        if (seconds := self.poll_interval_s) is not None:
+            if not (_is_number(seconds) and POLL_INTERVAL_S_MIN <= seconds <= POLL_INTERVAL_S_MAX):
+                limits = f"{POLL_INTERVAL_S_MIN:g} to {POLL_INTERVAL_S_MAX:g} seconds"
+                raise _wrong("poll_interval_s", seconds, limits)
+            object.__setattr__(self, "poll_interval_s", float(seconds))
+
+
+def _check_text(key: str, text: object, parse: Callable[[str], object], expected: str) -> None:
+    if text is None:
+        return
+    if not isinstance(text, str) or not text:
+        raise _wrong(key, text, expected)
+    if len(text) > LENGTH_MAX or _PLACE.search(text):
+        raise _wrong(key, text, f"at most {LENGTH_MAX} characters, without placeholders")
+    try:
+        text.encode()
+        parse(text)
+    except ValueError:
+        raise _wrong(key, text, expected) from None
 
 
 def _check_headers(key: str, headers: object) -> None:

@@ -205,7 +205,7 @@ class Hosts(LeaderLoop):
 
     def _is_served(self, host: str, run: Run) -> bool:
         sessions = self._sessions.by_host.get((run.template.queue, host), ())
-        return any(session.serves(run) for session in sessions)
+        return any(session.serves(run, self._replica.state.payload_of(run)) for session in sessions)
 
     def _absent_since_ms(self, name: str, run: Run) -> int | None:
         """Returns since when a host has been unable to take a run, or 0 if it has left the roster.

@@ -128,7 +128,8 @@ class Dispatcher(LeaderLoop):
         if run.is_parent:
             return "its children are about to be created"
         offering = self.sessions.serving(spec.queue, spec.handler)
-        return explain.from_workers(spec, features.required_by(run), offering, blocked=blocked)
+        required = features.required_by(run, state.payload_of(run))
+        return explain.from_workers(spec, required, offering, blocked=blocked)
 
     # -- the loop ----------------------------------------------------------------------------------
 
@@ -315,11 +316,13 @@ class Dispatcher(LeaderLoop):
                 if run is None or run.stage.last_token != token or run.stage.lease is None:
                     continue
             spec, stage = run.template, run.stage
+            # An edit of the payload alone keeps the template, but can require another feature.
+            may_differ = spec is not ticket.spec or spec.handler == features.HTTP_HANDLER
             if not there:
                 lost.append(Release(name, token, "its worker's session ended"))
             elif stage.cancel_requested:
                 lost.append(Release(name, token, stage.reason))
-            elif spec is not ticket.spec and not session.serves(run):
+            elif may_differ and not session.serves(run, state.payload_of(run)):
                 lost.append(Release(name, token, "its definition changed"))
             else:
                 payload = state.payload_of(run)

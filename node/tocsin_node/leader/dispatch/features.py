@@ -10,15 +10,31 @@ shortcut does not check the worker's features.
 
 from __future__ import annotations
 
+import msgspec
+
 from tocsin_node.core.model import Run
 
 Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
+HTTP_SERVICES = "http-services"
+HTTP_HANDLER = "http"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
 HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
+
+
+class _HttpOptions(msgspec.Struct):
+    """The keys of an HTTP job's payload that older workers reject. Their values stay undecoded."""
+
+    oauth2: msgspec.Raw = msgspec.Raw()
+    expect_text: msgspec.Raw = msgspec.Raw()
+    expect_json: msgspec.Raw = msgspec.Raw()
+    poll_until: msgspec.Raw = msgspec.Raw()
+
+
+_decode_options = msgspec.json.Decoder(_HttpOptions).decode
 
 
 def host_feature(host: str) -> str:
@@ -31,7 +47,20 @@ def of_child(run: Run) -> Features:
     return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
 
 
-def required_by(run: Run) -> Features:
+def of_payload(handler: str, payload: bytes) -> Features:
+    """The worker features that a built-in handler's payload requires."""
+    if handler != HTTP_HANDLER:
+        return ()
+    try:
+        options = _decode_options(payload)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return ()  # Any worker can report an invalid payload.
+    return (HTTP_SERVICES,) if any(msgspec.structs.astuple(options)) else ()
+
+
+def required_by(run: Run, payload: bytes) -> Features:
     """The worker features that a run requires. Keep this fast: it runs for every waiting run."""
     required: Features = ("params",) if run.template.params else ()
+    if run.template.handler == HTTP_HANDLER:
+        required += of_payload(HTTP_HANDLER, payload)
     return required if run.origin.child is None else required + of_child(run)

@@ -149,7 +149,7 @@ class Placement:
             ticket = Ticket(
                 origin.due_time_ms, order, name, job, namespace, spec, priority, size_bytes, own
             )
-            ticket.features = features.required_by(run)
+            ticket.features = features.required_by(run, payload)
             tickets[name] = ticket
             if spec.needs and run.awaits_needs:
                 del tickets[name]  # the run is placed again once its needs are met
@@ -448,9 +448,11 @@ class Placement:
             scopes = (QUEUE, spec.queue), (NAMESPACE, namespace)
             if not (self.ready.closed.isdisjoint(scopes) and all(map(self.capacity.room, scopes))):
                 continue
+            payload = job.payload if own_payload is None else own_payload
+            if features.of_payload(spec.handler, payload):
+                continue
             if (session := self._idle_session(sessions, spec)) is not None:
                 batch = batches.setdefault(session, Batch(session))
-                payload = job.payload if own_payload is None else own_payload
                 ticket = Ticket(0, 0, run, name, namespace, spec, 0, place=GRANTING)
                 self._tickets[run] = ticket
                 batch.tickets.append(ticket)

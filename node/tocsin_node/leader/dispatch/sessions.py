@@ -107,9 +107,9 @@ class Session:
     def free_bytes(self) -> int:
         return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
 
-    def serves(self, run: Run) -> bool:
+    def serves(self, run: Run, payload: bytes) -> bool:
         offers = run.template.queue in self.queues and run.template.handler in self.handlers
-        return offers and self.features.issuperset(features.required_by(run))
+        return offers and self.features.issuperset(features.required_by(run, payload))
 
     @property
     def has_joined(self) -> bool:

@@ -158,7 +158,8 @@ class Diagnosis:
         newest = islice(reversed(own.pending), len(own.pending) > most)
         for name in chain(islice(active, most), islice(own.pending, most), newest):
             run = state.runs[name]
-            route = run.template.queue, run.template.handler, features.required_by(run)
+            required = features.required_by(run, state.payload_of(run))
+            route = run.template.queue, run.template.handler, required
             origin = run.origin
             is_later = origin.is_deferred and origin.due_time_ms > self._now_ms
             if run.state is RunState.LEASED or (is_later and route[:2] == current[:2]):

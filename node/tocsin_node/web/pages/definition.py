@@ -128,6 +128,12 @@ def _add_request(shown: Definition, request: HttpPayload) -> None:
     head += [f"{name}: {value}" for name, value in request.headers.items()]
     head += [f"{name}: (secret {secret})" for name, secret in request.secret_headers.items()]
     shown.work = ["\n".join(head), *([request.body] if request.body else [])]
+    shown.settings |= {f"oauth2_{key}": value for key, value in request.oauth2.items()}
+    for name in ("expect_text", "expect_json", "poll_until", "poll_fail", "poll_url_json"):
+        if value := getattr(request, name):
+            shown.settings[name] = str(value)
+    if request.poll_interval_s:
+        shown.settings["poll_interval"] = f"{request.poll_interval_s:g}s"
     for field in fields(request):
         if key := _HTTP_SETTINGS.get(field.name):
             text, usual = _listed(getattr(request, field.name)), _listed(field.default)

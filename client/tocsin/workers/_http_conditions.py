@@ -1,0 +1,82 @@
+"""Conditions on one value of a JSON response, such as `job.state=done|skipped`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+LENGTH_MAX = 1024
+MISSING = object()  # the value at a path that a document lacks
+
+Path = tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Condition:
+    """Holds if the value at `path` is one of `values`."""
+
+    path: Path
+    values: tuple[object, ...]
+
+    @classmethod
+    def parse(cls, text: str) -> Condition:
+        """Raises ValueError."""
+        path, _, wanted = (part.strip() for part in text.partition("="))
+        if path.endswith(("!", "<", ">", "~")) or wanted.startswith("="):
+            raise ValueError("the only operator is =")
+        choices = wanted.split("|") if decoded(wanted) is MISSING else [wanted]
+        return cls(parse_path(path), tuple(_parse_value(each.strip()) for each in choices))
+
+    def holds(self, document: object) -> bool:
+        found = value_at(document, self.path)
+        # In Python, True equals 1.
+        return any(
+            found == value and isinstance(found, bool) == isinstance(value, bool)
+            for value in self.values
+        )
+
+
+def parse_path(text: str) -> Path:
+    """Reads keys and list indexes between dots, or a JSON Pointer. Raises ValueError."""
+    if text.startswith("/"):
+        return tuple(key.replace("~1", "/").replace("~0", "~") for key in text.split("/")[1:])
+    keys = tuple(text.split("."))
+    if not all(keys) or keys[0] == "$" or "[" in text:
+        raise ValueError("not a path")
+    return keys
+
+
+def _parse_value(text: str) -> object:
+    if (value := decoded(text)) is not MISSING:
+        return value
+    if not text or text.startswith(("'", '"')):
+        raise ValueError("not a value")
+    return text
+
+
+def value_at(document: object, path: Path) -> object:
+    for key in path:
+        if isinstance(document, dict):
+            document = document.get(key, MISSING)
+        elif isinstance(document, list) and key.isdecimal() and int(key) < len(document):
+            document = document[int(key)]
+        else:
+            return MISSING
+    return document
+
+
+def decoded(text: str | bytes) -> object:
+    """The value of a JSON text, or MISSING if it is invalid."""
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return MISSING
+
+
+def described(document: object, path: Path) -> str:
+    """What a response has at a path, for a message."""
+    if document is MISSING:
+        return "the body is not JSON of at most 1 MiB"
+    found = value_at(document, path)
+    shown = "missing" if found is MISSING else json.dumps(found, ensure_ascii=False)
+    return f"{'.'.join(path)} is {shown}"

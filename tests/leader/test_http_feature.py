@@ -1,0 +1,78 @@
+"""Older workers and leaders are given no HTTP job with OAuth2, a response check or polling."""
+
+import asyncio
+
+import pytest
+
+from tests.support.leader import JOB, Node, virtual
+from tocsin._newer_fields import newest_field
+from tocsin.v1 import job_pb2
+from tocsin.workers.http_payload import HttpPayload
+from tocsin_node.leader.dispatch import features
+
+URL = "https://example.com/"
+OPTIONS = {
+    "oauth2": {"token_url": URL, "client_id": "a", "secret_name": "b"},
+    "expect_text": "ok",
+    "expect_json": "ok=true",
+    "poll_until": 200,
+}
+PLAIN = HttpPayload(
+    url=URL, method="PUT", headers={"oauth2": "1"}, body='{"oauth2": 1}'
+).to_json_bytes()
+CHECKED = HttpPayload(url=URL, expect_text="ok").to_json_bytes()
+
+
+def requests(handler, payload):
+    job = {"handler": handler, "payload": payload}
+    definitions = [job_pb2.Job(handler=each).SerializeToString() for each in (handler, "other")]
+    columns = {"definitions": definitions, "places": [1, 0, 9], "payloads": [CHECKED, payload]}
+    return [
+        job_pb2.CreateJobRequest(job=job),
+        job_pb2.UpdateJobRequest(job=job),
+        job_pb2.ApplyJobsRequest(jobs=[{}, job]),
+        job_pb2.ApplyJobsRequest(columns=columns),
+    ]
+
+
+@pytest.mark.parametrize("key", OPTIONS)
+def test_each_option_needs_the_feature_and_schema_8(key):
+    payload = HttpPayload(url=URL, **{key: OPTIONS[key]}).to_json_bytes()
+    assert features.of_payload("http", payload) == ("http-services",)
+    assert {newest_field(each, 7) for each in requests("http", payload)} == {(8, key)}
+
+
+@pytest.mark.parametrize(
+    ("handler", "payload"),
+    [
+        ("http", PLAIN),
+        ("own", CHECKED),
+        ("http", b'["oauth2"]'),
+        ("http", b'{"\xff"oauth2"'),
+        pytest.param("http", b'{"oauth2":' * 20_000, id="nested"),
+    ],
+)
+def test_other_payloads_need_neither(handler, payload):
+    assert features.of_payload(handler, payload) == ()
+    assert {newest_field(each, 7) for each in requests(handler, payload)} == {None}
+
+
+@pytest.mark.parametrize(("stored", "override"), [(CHECKED, None), (PLAIN, CHECKED)])
+@virtual
+async def test_a_run_waits_for_a_worker_with_the_feature(stored, override):
+    async with Node() as node:
+        await node.create(handler="http", payload=stored)
+        old, new = node.worker(slots=5), node.worker(worker_id="new", slots=5)
+        old.hello.handlers[:] = new.hello.handlers[:] = ["http"]
+        new.hello.features.append("http-services")
+        await old.greet()
+        await asyncio.sleep(1)
+        placement, sessions = node.dispatcher._placement, node.dispatcher.sessions
+        assert placement.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", override)]) == []
+        run = await node.trigger(payload=override)
+        await asyncio.sleep(1)
+        assert node.dispatcher.explain(node.run(run)).endswith(
+            "supports http-services; upgrade one"
+        )
+        await new.greet()
+        assert await new.take_runs(1) == [run]
