@@ -8,11 +8,10 @@ import os
 import subprocess
 import sys
 import tarfile
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.cluster import PATIENCE_S
+from tests.support.waiting import until
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
@@ -130,13 +129,6 @@ def address() -> str:
     """A loopback host of its own, so that the three ports after the reserved one are free too."""
     (port,) = free_ports(1)
     return f"127.1.{port // 256}.{port % 256}:{port}"
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def write_cluster(archive: Path, released: dict[str, str], folder: Path) -> None:

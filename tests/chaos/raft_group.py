@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.raft_node import CLUSTER
+from tests.support import waiting
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security import certs
 
@@ -153,13 +154,10 @@ class Group:
         return str(self.until("somebody leads", serving))
 
     def until(self, what: str, condition: Any) -> Any:
-        deadline = time.monotonic() + PATIENCE_S
-        while not (found := condition()):
-            if time.monotonic() > deadline:
-                tails = "\n".join(f"{p.node_id}:\n{p.tail()}" for p in self.processes.values())
-                raise AssertionError(f"not within {PATIENCE_S:g} s: {what}\n{tails}")
-            time.sleep(0.02)
-        return found
+        def logs() -> str:
+            return "\n".join(f"{p.node_id}:\n{p.tail()}" for p in self.processes.values())
+
+        return waiting.until(condition, what, logs=logs)
 
     def let_them_write(self, seconds: float) -> None:
         """Kills need something to hit; how long is chance, and nothing is judged by it."""

@@ -5,6 +5,7 @@ Each round ends attempts in every way, and then measures the idle workers with t
 """
 
 import contextlib
+import functools
 import os
 import re
 import signal
@@ -21,6 +22,7 @@ import pytest
 
 from tests.chaos import soak_worker
 from tests.chaos.soak_worker import SLOTS
+from tests.support import waiting
 from tests.support.postgres import running_postgres
 from tocsin import Client, Job, RetryPolicy, RunState
 from tocsin._platform.process import processes
@@ -71,11 +73,7 @@ class Endpoint(BaseHTTPRequestHandler):
         pass
 
 
-def until(condition):
-    deadline = time.monotonic() + WITHIN
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
+until = functools.partial(waiting.until, within_s=WITHIN)
 
 
 class Soak:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import gc
 import json
 import os
@@ -9,12 +10,12 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
+from tests.support import waiting
 from tocsin import Client
 from tocsin._transport import credentials, dev_folder
 from tocsin._transport.addresses import split_address
@@ -26,11 +27,7 @@ from tocsin_node.cli import dev as dev_command
 TOCSIN = [sys.executable, "-m", "tocsin"]
 
 
-def until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, Path("log").read_text()
-        time.sleep(0.1)
+until = functools.partial(waiting.until, within_s=90, logs=Path("log").read_text)
 
 
 @contextlib.contextmanager

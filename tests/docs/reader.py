@@ -5,15 +5,14 @@ import re
 import shlex
 import signal
 import subprocess
-import time
 from collections import deque
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner
 
 from tests.docs.pages import blocks, commands
+from tests.support.waiting import until
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin_node.verify.scratch import Scratch
@@ -108,13 +107,6 @@ def run(command: str, code: int = 0) -> str:
 
 def query(command: str) -> Any:
     return json.loads(run(f"{command} -o json"))
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
 
 
 def wait_until_healthy() -> None:

@@ -12,7 +12,6 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from itertools import pairwise
@@ -21,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import waiting
 from tocsin_node.runtime.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -78,12 +78,10 @@ def blocks(page: str, title: str) -> list[list[str]]:
 
 
 def until(what: str, condition: Callable[[], bool], *shells: Shell) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        if time.monotonic() > deadline:
-            logs = "\n".join(f"{shell.output.name}:\n{shell.text()}" for shell in shells)
-            raise AssertionError(f"not within {PATIENCE_S:g} s: {what}\n{logs}")
-        time.sleep(0.1)
+    def logs() -> str:
+        return "\n".join(f"{shell.output.name}:\n{shell.text()}" for shell in shells)
+
+    waiting.until(condition, what, within_s=PATIENCE_S, logs=logs)
 
 
 @pytest.fixture

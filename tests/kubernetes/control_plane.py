@@ -1,13 +1,13 @@
 """etcd, the API server and its controllers on loopback, with the objects from deploy/."""
 
 import contextlib
+import functools
 import http.client
 import json
 import os
 import secrets
 import ssl
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -15,6 +15,7 @@ import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from tests.support import waiting
 from tocsin_node.runtime.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
@@ -25,12 +26,7 @@ PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
 PATIENCE_S = 120
 
 
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "the condition did not come true"
-        time.sleep(0.05)
-    return found
+until = functools.partial(waiting.until, within_s=PATIENCE_S)
 
 
 def collection(kind, namespace=None, version="v1"):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+import functools
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ import pytest
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
+from tests.support import async_waiting
 from tests.support.raft import free_address
 from tocsin._transport import credentials
 from tocsin._transport.channel import open_channel
@@ -68,11 +69,7 @@ def config(
     return parse(text, path=path, env={})
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    """Waits until a condition holds, looking again after every turn of the loop."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0.002)
+until = functools.partial(async_waiting.until, within_s=DEADLINE_S)
 
 
 class TokenChannel:

@@ -13,6 +13,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
+from tests.support import async_waiting
 from tocsin import Worker
 from tocsin.v1 import (
     cluster_pb2,
@@ -358,10 +359,7 @@ class Kit:
 
     async def until(self, condition: Callable[[], Any]) -> Any:
         """Waits for what other threads bring about."""
-        async with asyncio.timeout(PATIENCE):
-            while not (found := condition()):
-                await asyncio.sleep(0.005)
-        return found
+        return await async_waiting.until(condition, within_s=PATIENCE, every_s=0.005)
 
     async def close(self) -> None:
         for served in self.served:

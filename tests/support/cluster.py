@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import subprocess
 import sys
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support import async_waiting
 from tocsin import ApiError, AsyncClient
 from tocsin_node.verify.scratch import Scratch
 
@@ -71,15 +71,13 @@ class ProcessCluster:
 
     async def until(self, what: str, condition: Callable[[], Awaitable[bool]]) -> None:
         """Waits for a condition; if it does not come, says what it was and what was logged."""
-        try:
-            async with asyncio.timeout(PATIENCE_S):
-                while not await condition():
-                    await asyncio.sleep(0.05)
-        except TimeoutError:
-            logs = "\n".join(
+
+        def logs() -> str:
+            return "\n".join(
                 f"{name}:\n{self.scratch.tail(name)}" for name in self.scratch.processes
             )
-            raise AssertionError(f"not within {PATIENCE_S:g} s: {what}\n{logs}") from None
+
+        await async_waiting.until(condition, what, logs=logs, every_s=0.05)
 
     def tocsin(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """The command line, as a user runs it."""

@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import itertools
 import subprocess
 import sys
-import time
 from pathlib import Path
 
+from tests.support import waiting
 from tests.support.client import item
 from tocsin.context import Control
 from tocsin.testing import run_handler
@@ -24,12 +25,7 @@ def run(command, *, control=None, policy=None, cwd=None, **payload):
     return run_shell(context, ShellPayload(command, cwd=cwd and str(cwd), **payload), policy=policy)
 
 
-def until(condition):
-    deadline = time.monotonic() + PATIENCE
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.005)
-    return found
+until = functools.partial(waiting.until, within_s=PATIENCE)
 
 
 def pid_in(path):

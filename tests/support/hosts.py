@@ -12,10 +12,11 @@ import secrets
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
+
+from tests.support import waiting
 
 PATIENCE_S = 60.0
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -178,12 +179,7 @@ def network(folder: Path, programs: Path) -> Iterator[Network]:
 
 
 def until(what: str, condition: Callable[[], _T]) -> _T:
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {PATIENCE_S:g} s: {what}")
-        time.sleep(0.2)
-    return found
+    return waiting.until(condition, what)
 
 
 def healthy_leader(client: Host) -> str:

@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import msgspec
 
+from tests.support import async_waiting
 from tests.support.log import single_commands
 from tocsin.v1 import worker_pb2
 from tocsin_node.clock import ClusterClock
@@ -113,11 +114,7 @@ def freeze(seconds: float) -> None:
     cast("VirtualLoop", asyncio.get_running_loop()).pass_time(seconds)
 
 
-async def until(condition: Callable[[], object], *, within_s: float = 60.0) -> None:
-    """Lets virtual time pass until something holds."""
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.001)
+until = functools.partial(async_waiting.until, every_s=0.001)  # of virtual time
 
 
 # ---- the node

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import functools
 import os
 import pickle
 import socket
@@ -17,6 +17,7 @@ import pysyncobj.pickle
 import pysyncobj.tcp_server
 import pytest
 
+from tests.support import async_waiting
 from tocsin_node.raft.engine import Engine, JournalFailed, LeaderEvent, RaftOptions
 from tocsin_node.runtime.ports import free_ports
 
@@ -40,11 +41,7 @@ def free_address() -> str:
 FAST_ALONE = replace(FAST, election_timeout_ms=(80, 120), heartbeat_interval_ms=20)
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    """Waits until a condition holds, looking again after every turn of the loop."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0.002)
+until = functools.partial(async_waiting.until, within_s=DEADLINE_S)
 
 
 @dataclass

@@ -1,6 +1,7 @@
 """The Django example on a real PostgreSQL server and a real node, from first deploy to redeploy."""
 
 import contextlib
+import functools
 import os
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.support import waiting
 from tests.support.postgres import running_postgres
 from tocsin import Client, RunState
 from tocsin_node.verify.scratch import Scratch
@@ -184,11 +186,7 @@ def names(client):
     return {job.name.removeprefix("default/") for job in client.list_jobs()}
 
 
-def until(condition):
-    deadline = time.monotonic() + WITHIN
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+until = functools.partial(waiting.until, within_s=WITHIN)
 
 
 def test_the_worker_survives_database_restarts(deployed):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import functools
 import json
 import logging
 import os
@@ -18,6 +19,7 @@ from typing import Any
 
 import pytest
 
+from tests.support import async_waiting
 from tests.worker import process_handlers
 from tocsin import (
     Cancelled,
@@ -42,11 +44,7 @@ from tocsin.worker._attempt import NO_THREAD, _ProcessCall
 WITHIN = 30.0
 
 
-async def until(condition: Any) -> Any:
-    async with asyncio.timeout(WITHIN):
-        while not (found := condition()):
-            await asyncio.sleep(0.01)
-    return found
+until = functools.partial(async_waiting.until, within_s=WITHIN, every_s=0.01)
 
 
 def is_alive(pid: int) -> bool:

@@ -1,12 +1,14 @@
 """An attempt's objects and threads are released, however it ends."""
 
 import asyncio
+import functools
 import gc
 import threading
 import weakref
 
 import pytest
 
+from tests.support import async_waiting
 from tocsin import TimedOut, Worker
 
 RUN = "a/job/run"
@@ -16,10 +18,7 @@ class Held:
     pass
 
 
-async def until(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.01)
+until = functools.partial(async_waiting.until, within_s=20, every_s=0.01)
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import tocsin
+from tests.support import waiting
 from tocsin.context import Context, Control
 from tocsin.worker._attempt import RESULT_BYTES_MAX
 from tocsin.workers.shell import Output, create_shell_worker, environment, run_shell
@@ -46,12 +47,7 @@ def _run(command: str, **payload: Any) -> dict[str, Any]:
     return run_shell(_context(), ShellPayload(command=command, **payload))
 
 
-def _until(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + PATIENCE
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "the condition never came"
-        time.sleep(0.005)
-    return found
+_until = functools.partial(waiting.until, within_s=PATIENCE)
 
 
 def _is_alive(pid: int) -> bool:
