@@ -1,11 +1,13 @@
 """Pauses and holds. Each ends within its action, or by itself."""
 
 import asyncio
+import contextlib
 from datetime import timedelta
 
-from tests.product_sim import site
+from tests.product_sim import definitions, site
 from tests.product_sim.actions.runs import trigger
 from tests.product_sim.actions.uses import uses
+from tocsin.errors import InvalidArgument
 
 
 @uses("misfire", "parts", "each_host")
@@ -22,6 +24,19 @@ async def skip_at_once(sim, job):
     await asyncio.sleep(sim.rng.random() * 0.2)
     await sim.user_of(job).pause_job(job, hold=True)
     await sim.user_of(job).resume_job(job, skip=True)
+
+
+@uses("misfire")
+async def edit_during_pause(sim, job):
+    """Pauses a job to correct it. The edit keeps the paused times, or skips them."""
+    admin = sim.users["admin"]
+    await admin.pause_job(job)
+    await asyncio.sleep(sim.duration())
+    if life := sim.history.jobs.get(job):
+        new = definitions.written(sim, life.definition)
+        with contextlib.suppress(InvalidArgument):  # Another edit may have changed the schedule.
+            await admin.apply_job(new, keep_paused_times=sim.rng.random() < 0.7)
+    await admin.resume_job(job)
 
 
 async def pause_until(sim, job):
@@ -48,4 +63,4 @@ async def pause_queue(sim, job):
     await admin.resume_queue(queue)
 
 
-ACTIONS = (pause, skip_at_once, pause_until, trigger_during_hold, pause_queue)
+ACTIONS = (pause, skip_at_once, edit_during_pause, pause_until, trigger_during_hold, pause_queue)

@@ -16,6 +16,8 @@ class Schedules(Check):
     def defined(self, life):
         sent_ms = min((request.sent_ms for request in self.history.requests), default=0)
         assert life.mark_ms <= self.history.time_ms, f"{life.name} skips times that are to come"
+        if life.paused and any(self._keeps(life)):
+            return
         assert not life.undecided(sent_ms - 1), f"{life.name} applies to times before its edit"
 
     def covers(self, run, times):
@@ -49,7 +51,7 @@ class Schedules(Check):
 
     def _may_leave_out(self, life, time_ms):
         job, now_ms = life.definition, self.history.time_ms
-        if life.paused and (any(self._skips(life)) or self._is_edited(life)):
+        if life.paused and (any(self._skips(life)) or False in self._keeps(life)):
             return True
         if job.start_deadline and not job.needs and now_ms > time_ms + ms(job.start_deadline):
             return True
@@ -70,8 +72,10 @@ class Schedules(Check):
         asked = self.history.asked(life.name, "resume_job")
         return [request.skip for request in asked if request.name == life.name]
 
-    def _is_edited(self, life):
-        return bool(self.history.asked(life.name, "apply_job", "apply_jobs"))
+    def _keeps(self, life):
+        """For each open request that may edit the job, whether it keeps the paused period."""
+        asked = self.history.asked(life.name, "apply_job", "apply_jobs")
+        return [request.keep_paused_times for request in asked]
 
     def awaited(self):
         return [f"{life.name} fires late" for life in self.history.jobs.values() if not life.paused]

@@ -64,9 +64,9 @@ def raise_alert(state: State, command: RaiseAlert) -> Result:
         return Rejected(Reason.NOT_DUE, f"the success deadline of job {job.name} has not passed")
     if (job.watch.last_success_ms or 0) >= job.mark_time_ms and _expects_no_run(state, job):
         # Its final run succeeded before schema 8, or while another run was unfinished.
-        job = replace(job, watch=replace(job.watch, is_done=True))
-        put_job(state, job)
-        return Applied(job)
+        done = replace(job, watch=replace(job.watch, is_done=True))
+        put_job(state, done)
+        return Applied(done)
     watch = replace(job.watch, alert_time_ms=state.time_ms, alert_index=state.index)
     job = replace(job, watch=watch)
     put_job(state, job)

@@ -332,13 +332,19 @@ class JobWrites(ServiceBase):
             check_pause_end(until_ms, self._replica.clock.now_ms())
             seen = job.uid, job.version, job.mark_time_ms
             recorded = cause if state.schema >= schemas.PAUSE_CAUSES else None
-            settings = request.hold, until_ms, request.silent, recorded
+            build = partial(
+                commands.PauseJob,
+                hold=request.hold,
+                until_ms=until_ms,
+                silent=request.silent,
+                cause=recorded,
+            )
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
                 graced = halts.with_grace(state, job, now_ms)
                 settled = planner.settle(graced, now_ms, calendars, restores.time_ms(state))
-                return commands.PauseJob(key, name, *seen, note, *settled, *settings)
+                return build(key, name, *seen, note, *settled)
             pause, before = holds.pause_of(state, name), pause_causes.of_job(state, job)
             # A deploy's note announces a deletion, which a person's pause prevents.
             kept = note or ("" if before in _pauses.DEPLOYS else job.pause_note)
@@ -350,7 +356,7 @@ class JobWrites(ServiceBase):
             # The job is already paused, so leave its mark where it is. The occurrences since the
             # pause began are run or skipped when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-            return commands.PauseJob(key, name, *seen, kept, (), plan, *settings)
+            return build(key, name, *seen, kept, (), plan)
 
         job = await self._change(decide, context, name=name)
         shown = self._shown(job, name)
