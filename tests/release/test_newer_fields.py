@@ -33,7 +33,7 @@ EXEMPT = {
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
         TriggerJobsRequest.Trigger.traceparent TriggerJobsRequest.Trigger.tracestate
-        Completions.Item.details
+        Completions.Item.details Heartbeat.stopping Heartbeat.stuck
     """,
     "it offers a feature, or is sent only after the leader has offered one": """
         Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
