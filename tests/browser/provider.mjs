@@ -22,9 +22,22 @@ const provider = new Provider(url, {
       grant_types: ["authorization_code", "urn:ietf:params:oauth:grant-type:device_code"],
       redirect_uris: ["http://127.0.0.1/callback", ...dashboards.map((each) => `${each}/login/callback`)],
     },
+    ...["basic", "post"].map((method) => ({
+      client_id: `jobs:${method}`,
+      client_secret: "a secret: 100% +/&=",
+      token_endpoint_auth_method: `client_secret_${method}`,
+      grant_types: ["client_credentials"],
+      response_types: [],
+    })),
   ],
+  scopes: ["openid", "offline_access", "read", "write"],
   jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
-  features: { deviceFlow: { enabled: true } },
+  features: {
+    deviceFlow: { enabled: true },
+    clientCredentials: { enabled: true },
+    introspection: { enabled: true },
+    revocation: { enabled: true },
+  },
   claims: { email: ["email"], profile: ["groups"] },
   conformIdTokenClaims: false,
   findAccount(_, sub) {
