@@ -122,11 +122,20 @@ def send_mail(folder, server, ca):
 
 
 @pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # imported by Apprise
-@pytest.mark.parametrize("connect", [fetch_from_provider, send_to_chat, send_mail])
-def test_sign_on_and_destinations_accept_the_same_authorities(tmp_path, monkeypatch, connect):
+@pytest.mark.parametrize(
+    ("connect", "variable"),
+    [
+        (fetch_from_provider, "SSL_CERT_FILE"),
+        (send_to_chat, "REQUESTS_CA_BUNDLE"),
+        (send_mail, "REQUESTS_CA_BUNDLE"),
+        (send_mail, "SSL_CERT_FILE"),
+    ],
+)
+def test_sign_on_and_destinations_accept_the_same_authorities(
+    tmp_path, monkeypatch, connect, variable
+):
     def trusting(name, signer):
-        for variable in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):
-            monkeypatch.setenv(variable, str(tmp_path / name))
+        monkeypatch.setenv(variable, str(tmp_path / name))
         return connect(tmp_path, server_context(tmp_path, signer), tmp_path / name)
 
     root = issue(tmp_path / "root")

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import hashlib
 import logging
+import os
 import re
 import ssl
 from collections.abc import Sequence
@@ -191,9 +192,19 @@ def _adjust_tls() -> None:
     def adjusted(context: ssl.SSLContext, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
         if _outcome.get() is not None:
             accept_private_cas(context)
+            _trust_bundle(context)
         return wrap_socket(context, *args, **kwargs)
 
     ssl.SSLContext.wrap_socket = adjusted  # type: ignore[method-assign,assignment]
+
+
+def _trust_bundle(context: ssl.SSLContext) -> None:
+    """Adds the authorities that Apprise's HTTPS trusts, which its e-mail would ignore."""
+    if bundle := os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("CURL_CA_BUNDLE"):
+        with contextlib.suppress(OSError):  # The system's authorities may be enough.
+            context.load_verify_locations(
+                **{"capath" if Path(bundle).is_dir() else "cafile": bundle}
+            )
 
 
 @functools.cache
