@@ -54,6 +54,7 @@ class Kubelet(_Server):
         self.logs = defaultdict(list)  # by pod and container
         self.ended = set()
         self.cuts = 0
+        self.follow_errors = {}  # by pod: the text with which each followed log ends
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(plane.certificate, plane.certificate.with_suffix(".key"))
         super().__init__(_Logs, tls)
@@ -119,7 +120,7 @@ class _Logs(_Handler):
         kubelet, url = self.server, urlsplit(self.path)
         pod, name = url.path.split("/")[-2:]
         query = parse_qs(url.query)
-        assert query["timestamps"] == query["follow"] == ["true"]
+        assert query["timestamps"] == ["true"]
         since = query.get("sinceTime", [""])[0].removesuffix("Z")
         with kubelet.changed:
             cuts, sent = kubelet.cuts, 0
@@ -129,6 +130,11 @@ class _Logs(_Handler):
                     sent += 1
                     if line >= since:
                         self.chunk(line.encode())
+                if query.get("follow") != ["true"]:
+                    break
+                if error := kubelet.follow_errors.get(pod):
+                    self.chunk(error.encode())
+                    break
                 if pod in kubelet.ended:
                     break
                 kubelet.changed.wait()

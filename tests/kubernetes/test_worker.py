@@ -60,6 +60,20 @@ def test_a_broken_log_resumes_without_gaps_or_repeats(kubelet, attempt):
     assert one.result()["output"] == "same\nsame\nsame\nlast\n"
 
 
+def test_a_log_that_the_kubelet_cannot_follow_is_complete(kubelet, attempt):
+    one, error = attempt(), "failed to create fsnotify watcher: too many open files"
+    pod = kubelet.start()
+    kubelet.follow_errors[pod["metadata"]["name"]] = error
+    for number in range(40):
+        kubelet.print(pod, f"{number}\n")
+        if number in (9, 19):
+            until(lambda number=number: f"{number}\n" in one.text)
+    kubelet.exit(pod)
+    lines = one.result()["output"].splitlines()
+    lines.remove(f"[tocsin] the node reported an error in the log of main: {error}")
+    assert lines == [str(number) for number in range(40)]
+
+
 def test_a_slow_init_container_is_not_a_failure_to_start(kubelet, attempt, monkeypatch):
     clock = _attempt.boottime
     one = attempt(spec={"initContainers": [MAIN | {"name": "fetch"}]})
@@ -90,6 +104,17 @@ def test_a_slow_init_container_is_not_a_failure_to_start(kubelet, attempt, monke
         (3, "Error", {}, "exit-code-3"),
         (137, "OOMKilled", {}, "out-of-memory"),
         (137, "Error", {"reason": "Evicted", "message": "low on disk"}, "evicted"),
+        *(
+            (code, "Error", {"reason": "Evicted", "message": message}, "out-of-disk")
+            for code, message in [
+                (137, 'Usage of EmptyDir volume "tmp" exceeds the limit "1Gi". '),
+                (137, 'Container main exceeded its local ephemeral storage limit "1Gi". '),
+                (
+                    0,
+                    "Pod ephemeral local storage usage exceeds the total limit of containers 1Gi. ",
+                ),
+            ]
+        ),
         (137, "Error", {"reason": "DeadlineExceeded"}, "timed-out"),
         (128, "StartError", {}, "start-failed"),
     ],

@@ -79,9 +79,9 @@ class Api:
         query = {"watch": "true", "labelSelector": selector, "timeoutSeconds": str(WATCH_S)}
         return Stream(self._open("GET", resource, query, None, WATCH_S + REQUEST_TIMEOUT))
 
-    def follow_log(self, pod: str, container: str, since: str) -> Stream:
+    def open_log(self, pod: str, container: str, since: str, *, follow: bool) -> Stream:
         """Opens a container's log. Each line starts with its time."""
-        query = {"container": container, "follow": "true", "timestamps": "true"}
+        query = {"container": container, "follow": str(follow).lower(), "timestamps": "true"}
         if since:
             query["sinceTime"] = since
         return Stream(self._open("GET", f"pods/{pod}/log", query, None, WATCH_S))

@@ -7,7 +7,7 @@ import threading
 import time
 
 from tocsin.worker._output import Output
-from tocsin.workers.kubernetes._api import Api, Stream
+from tocsin.workers.kubernetes._api import LINE_BYTES_MAX, Api, Stream
 from tocsin.workers.kubernetes._connection import KubernetesError
 from tocsin.workers.kubernetes._status import containers, may_restart
 from tocsin.workers.kubernetes_payload import Object
@@ -17,6 +17,7 @@ FINAL_TRIES = 3  # to read the rest of a log after its container has ended
 FINISH_S = 30.0  # for the rest of all logs
 
 _STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d{1,9})?(Z|[+-]\d\d:\d\d) ")
+_NO_WATCHER = b"failed to create fsnotify watcher"
 
 
 class PodLog:
@@ -70,7 +71,11 @@ class PodLog:
 
 
 class _Follower(threading.Thread):
-    """Reads one container's log, and resumes after the last line if the connection ends."""
+    """Reads one container's log, and resumes after the last line if the connection ends.
+
+    A kubelet that cannot follow a log appends its error, without a timestamp. The log is then
+    polled instead.
+    """
 
     def __init__(self, api: Api, log: PodLog, pod: str, container: str, prefix: bytes) -> None:
         super().__init__(name="tocsin-pod-log", daemon=True)
@@ -84,6 +89,7 @@ class _Follower(threading.Thread):
         self._stream: Stream | None = None
         self._since = ""  # the second of the newest line, which is as exact as the API resumes
         self._copied = 0  # lines since the start of that second
+        self._error = ""  # the last one that the kubelet appended
 
     def abandon(self) -> None:
         self._abandoned = True
@@ -96,8 +102,9 @@ class _Follower(threading.Thread):
             # Only a request made after the container ended is sure to return the whole log.
             is_final = self.ended.is_set()
             try:
-                self._copy()
-                if is_final:
+                was_following = not self._error
+                self._copy(is_final=is_final)
+                if is_final and not (was_following and self._error):
                     return
             except KubernetesError as error:
                 failures += is_final
@@ -108,18 +115,37 @@ class _Follower(threading.Thread):
                     time.sleep(RETRY_S)
             self.ended.wait(RETRY_S)
 
-    def _copy(self) -> None:
-        self._stream = self._api.follow_log(self._pod, self.container, self._since)
+    def _copy(self, *, is_final: bool) -> None:
+        follow = not self._error
+        self._stream = self._api.open_log(self._pod, self.container, self._since, follow=follow)
         if self._abandoned:
             self._stream.interrupt()
         resumed, repeated = self._since, self._copied
-        for line in self._stream.lines():
-            stamp = _STAMP.match(line)
-            second = (stamp[1] + stamp[2]).decode() if stamp else self._since
-            if second > self._since:
-                self._since, self._copied, repeated = second, 0, 0
-            elif repeated:
-                repeated -= second == resumed
+        is_open = is_new = False  # whether the current line has more pieces, and is to be copied
+        for piece in self._stream.lines():
+            continues, is_open = is_open, not piece.endswith(b"\n")
+            if continues:
+                if is_new:
+                    self._log.write(piece)
                 continue
-            self._copied += second == self._since
-            self._log.write(self._prefix + line[stamp.end() :] if stamp else line)
+            stamp = _STAMP.match(piece)
+            is_cut = is_open and len(piece) <= LINE_BYTES_MAX  # the response ends in this line
+            if not stamp and (self._since or is_cut):
+                self._report(piece)
+            elif is_cut and follow and _NO_WATCHER in piece:
+                self._report(piece[piece.index(_NO_WATCHER) :])
+            elif follow or is_final or not is_cut:  # Otherwise a later poll gets the whole line.
+                second = (stamp[1] + stamp[2]).decode() if stamp else self._since
+                if second > self._since:
+                    self._since, self._copied, repeated = second, 0, 0
+                if is_new := not repeated:
+                    self._copied += second == self._since
+                    self._log.write(self._prefix + piece[stamp.end() :] if stamp else piece)
+                else:
+                    repeated -= second == resumed
+
+    def _report(self, line: bytes) -> None:
+        error = line.decode(errors="replace").strip()
+        if error and error != self._error:
+            self._error = error
+            self._log.note(f"the node reported an error in the log of {self.container}: {error}")

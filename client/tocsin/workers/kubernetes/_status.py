@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 from tocsin.worker._attempt import TIMED_OUT
@@ -10,6 +11,11 @@ from tocsin.workers.kubernetes_payload import Object
 _PULLING = ("ErrImagePull", "ImagePullBackOff", "ImageInspectError", "RegistryUnavailable")
 _NEVER_PULLED = ("InvalidImageName", "ErrImageNeverPull")
 _STARTING = ("ContainerCreating", "PodInitializing")
+# The kubelet's messages for a pod over its own limit. A missing `DisruptionTarget` proves nothing,
+# because a node under pressure also refuses new pods as `Evicted`.
+_OWN_DISK_LIMIT = re.compile(
+    r"Usage of EmptyDir|ephemeral local storage usage|ephemeral storage limit"
+)
 
 
 @dataclass(frozen=True)
@@ -46,6 +52,10 @@ def ended_by_itself(pod: Object) -> bool:
 def interruption(pod: Object) -> Outcome | None:
     """Why Kubernetes stopped the pod, or is stopping it."""
     status = pod["status"]
+    if status.get("reason") == "Evicted" and _OWN_DISK_LIMIT.search(status.get("message", "")):
+        return Outcome(
+            "out-of-disk", f"the pod exceeded its disk limit: {status['message'].strip()}"
+        )
     disruption = _condition(pod, "DisruptionTarget")
     if disruption or status.get("reason") in ("Evicted", "Terminated"):
         why = disruption.get("message") or status.get("message", "no reason was given")
