@@ -10,6 +10,8 @@ shortcut does not check the worker's features.
 
 from __future__ import annotations
 
+import functools
+
 import msgspec
 
 from tocsin_node.core.model import Run
@@ -49,8 +51,11 @@ def of_child(run: Run) -> Features:
 
 def of_payload(handler: str, payload: bytes) -> Features:
     """The worker features that a built-in handler's payload requires."""
-    if handler != HTTP_HANDLER:
-        return ()
+    return _of_http(payload) if handler == HTTP_HANDLER else ()
+
+
+@functools.lru_cache(maxsize=16)  # A job's waiting runs share a payload, which can be large.
+def _of_http(payload: bytes) -> Features:
     try:
         options = _decode_options(payload)
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -62,5 +67,5 @@ def required_by(run: Run, payload: bytes) -> Features:
     """The worker features that a run requires. Keep this fast: it runs for every waiting run."""
     required: Features = ("params",) if run.template.params else ()
     if run.template.handler == HTTP_HANDLER:
-        required += of_payload(HTTP_HANDLER, payload)
+        required += _of_http(payload)
     return required if run.origin.child is None else required + of_child(run)
