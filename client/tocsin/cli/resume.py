@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from itertools import chain, groupby, islice
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -22,6 +22,16 @@ RUNS_READ_MAX = 10_000
 JOBS_SHOWN = 50
 
 
+class Period(NamedTuple):
+    """The scheduled times of one waiting run."""
+
+    first: datetime
+    last: datetime
+    time_count: int
+    run: str
+    is_new: bool  # It begins after the restore, so it cannot have run.
+
+
 @dataclass
 class Waiting:
     """The waiting runs of one job on one queue."""
@@ -31,6 +41,7 @@ class Waiting:
     first_due_time: datetime | None = None
     count: int = 0
     interrupted: int = 0  # leased in the backup
+    periods: list[Period] = field(default_factory=list)
 
     def __str__(self) -> str:
         line = (
@@ -104,6 +115,7 @@ def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bo
     names = {each.name for each in queues}
     restored = client.cluster_status().restored
     in_flight = set(restored.in_flight_runs if restored else ())
+    restore_time = restored.restore_time if restored else None
     runs: Iterator[Run] = chain.from_iterable(
         client.list_runs("", f"state={state}") for state in ("RETRY_WAIT", "PENDING")
     )
@@ -117,6 +129,9 @@ def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bo
             own.count += 1
             own.interrupted += run.name in in_flight
             own.first_due_time = min(filter(None, (own.first_due_time, run.due_time)), default=None)
+            if (first := run.covers_from_time) and (last := run.covers_to_time):
+                is_new = restore_time is not None and first > restore_time
+                own.periods.append(Period(first, last, run.covers_count, run.name, is_new))
     ordered = sorted(found.values(), key=lambda each: (-each.interrupted, each.job))
     return ordered, next(runs, None) is None
 
@@ -126,9 +141,28 @@ def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: boo
         earlier = _earlier_pause(queue)
         when = f" at {shown_instant(earlier[0])}, when its earlier pause ends" if earlier else ""
         yield f"resume queue {queue.name}{when}: {queue.waiting_run_count} waiting"
-    yield from map(str, waiting[:JOBS_SHOWN])
+    for each in waiting[:JOBS_SHOWN]:
+        yield str(each)
+        yield from _period_lines(each.periods)
     if len(waiting) > JOBS_SHOWN or not complete:
         yield "and more: tocsin run list --state pending --limit 0"
+
+
+def _period_lines(periods: Sequence[Period]) -> Iterator[str]:
+    """A line for each period of several times, and for each series of runs with one time each."""
+
+    def line_of(period: Period) -> tuple[object, ...]:
+        shared = (period.first, period.last) if period.time_count > 1 else ()
+        return period.is_new, *shared
+
+    for _, group in groupby(sorted(periods), line_of):
+        alike = list(group)
+        head = alike[0]
+        span = " to ".join(map(shown_instant, sorted({head.first, alike[-1].last})))
+        runs = "1 run" if len(alike) == 1 else f"{len(alike)} runs"
+        covering = f" covering {head.time_count} times" if head.time_count > 1 else ""
+        side = "after the restore" if head.is_new else "may have run before the restore"
+        yield f"  {span}: {runs}{covering}, {side}"
 
 
 def _warnings(queues: Sequence[Queue]) -> Iterator[str]:
@@ -145,5 +179,18 @@ def _json(waiting: Waiting) -> dict[str, Any]:
         "queue": waiting.queue,
         "waitingRunCount": waiting.count,
         "interruptedRunCount": waiting.interrupted,
-        "firstDueTime": due and due.isoformat().replace("+00:00", "Z"),
+        "firstDueTime": due and _json_time(due),
+        "periods": [
+            {
+                "run": each.run,
+                "fromTime": _json_time(each.first),
+                "toTime": _json_time(each.last),
+                "timeCount": each.time_count,
+            }
+            for each in sorted(waiting.periods)
+        ],
     }
+
+
+def _json_time(time: datetime) -> str:
+    return time.isoformat().replace("+00:00", "Z")
