@@ -1,0 +1,234 @@
+"""The commands of a leader's loops, and of workers. Each action takes a `Shard`."""
+
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+
+from tests.fuzz.shard import FIRST_TZDATA, NAMESPACES, Shard
+from tests.release.mixed_history import MINUTE_MS, NO_REQUEST, QUEUES, seen
+from tocsin_node.core import command as c
+from tocsin_node.core import model as m
+from tocsin_node.core.incidents import IncidentStep
+from tocsin_node.core.rules import checks, hosts, jobs
+from tocsin_node.leader.backfills import Backfills
+from tocsin_node.leader.bulk import WALKS
+from tocsin_node.planning import planner
+
+
+def wait(s):
+    s.cluster.now_ms += s.maybe(0.03, 2 * 3_600_000, s.pick(1, 20_000, MINUTE_MS, 5 * MINUTE_MS))
+
+
+def tick(s):
+    s.cluster.now_ms += s.pick(20_000, MINUTE_MS, MINUTE_MS, 4 * MINUTE_MS)
+    fire(s)
+
+
+def fire(s):
+    kind, due = s.maybe(0.05, c.SettleJob, c.Fire), s.state.due.jobs(s.now_ms, 20)
+    s.apply(*(kind(*seen(job), *planner.due(job, s.now_ms, s.calendars(job))) for job in due))
+
+
+def release_runs(s):
+    if not s.state.transfers.is_installing:
+        waiting = s.some((name for name in s.state.waiting if s.state.runs[name].awaits_needs), 2)
+        switch = c.SwitchTimeouts(waiting, s.state.index, s.chance(0.5))
+        s.apply(*s.releases(), switch if waiting and s.chance(0.2) else None)
+
+
+def advance_parents(s):
+    s.apply(*s.parent_steps())
+
+
+def overlap_on_hosts(s):
+    """Applies an overlap policy to the children that have a later one on their host."""
+    state = s.state
+    for name in s.some((name for lane in state.families.lanes.values() for name in lane), 4):
+        run = state.runs.get(name)
+        if (
+            run
+            and not checks.ended(run)
+            and hosts.is_on_schedule(run)
+            and hosts.heir_of(state, run)
+        ):
+            cancel = c.EndChildren((name, run.origin.child.parent), state.index, "replaced")
+            s.apply(s.maybe(0.2, cancel, replace(cancel, runs=(name,), hand_over=True)))
+
+
+def advance_operations(s):
+    state = s.state
+    backfills = Backfills(SimpleNamespace(state=state, subscribe=lambda _: None))
+    for id_ in list(state.wide_active):
+        if (change := state.wide_active.get(id_)) and change.kind is m.WideKind.BACKFILL:
+            s.apply(backfills._next(change))
+    if change := next((each for each in state.wide_active.values() if each.kind in WALKS), None):
+        walk = WALKS[change.kind]
+        names = sorted(walk.names(state, change))
+        step = next(
+            filter(None, (walk.step(state, change, name, s.now_ms) for name in names)), None
+        )
+        s.apply(step, c.AdvanceWide(change.id, step.name) if step else c.EndWide(change.id))
+
+
+def clean_up(s):
+    for name in s.some(s.state.tombstones, 1):
+        runs = map(s.state.runs.get, s.state.runs_by_job.get(name, ()))
+        names = tuple(run.name for run in runs if not (checks.ended(run) or run.cancel_requested))
+        s.apply(c.CancelDeleted(name, s.state.jobs[name].uid, names[: jobs.DELETED_RUNS_MAX]))
+
+
+def end_waits(s):
+    state = s.state
+    s.apply(
+        *s.timeouts(),
+        *(c.RaiseAlert(job.name, job.uid) for job in state.alerts.late_jobs(s.now_ms, 5)),
+        *map(c.SendWithheld, state.withheld),
+        *_resumptions(s),
+    )
+
+
+def _resumptions(s):
+    for pause in s.state.pauses.values():
+        if 0 < pause.until_ms <= s.now_ms and (job := s.state.job(pause.job)):
+            planned = planner.resume(job, s.now_ms, s.calendars(job))
+            yield c.ResumeJob(NO_REQUEST, *seen(job), *planned, pause.until_ms)
+    for gate in s.state.gates.values():
+        if 0 < gate.until_ms <= s.now_ms:
+            yield c.PauseGate(NO_REQUEST, gate.kind, gate.name, False, "", gate.until_ms)
+
+
+LOOPS = release_runs, advance_parents, advance_operations, clean_up, end_waits
+
+
+def lead(s):
+    for loop in s.rng.sample(LOOPS, len(LOOPS)):
+        loop(s)
+
+
+def report_problem(s):
+    s.apply(c.ReportAlarms(s.pick("disk", "clock"), s.pick(0, 1, 2), "something is wrong"))
+    for name in s.some({name for each in s.state.subscriptions.values() for name in each}, 1):
+        blocked = (f"{s.namespace}/j0",)
+        incident = m.Incident(s.pick("1", "2"), "kind", "q", "why", "fix", blocked, 1, 1, s.now_ms)
+        step, uid = s.pick(IncidentStep.BEGIN, *IncidentStep), s.state.subscription(name).uid
+        s.apply(c.ReportIncident(step, name, uid, incident, ((s.namespace, (incident.id,)),)))
+    if job := s.some_job():  # Only the leader records this.
+        s.state.alerts.plan_failed(job, ValueError("its schedule cannot be read"), s.now_ms)
+        s.state.alerts.unplannable.clear()
+
+
+def random_limits(rng):
+    tight = {
+        "jobs": 8,
+        "pending_runs": rng.choice((6, 20)),
+        "runs_per_job": rng.choice((1, 2)),
+        "finished_runs": rng.choice((1, 4, 15)),
+        "run_retention_ms": 5 * MINUTE_MS,
+        "ledger_window_ms": 5 * MINUTE_MS,
+        "request_ids": rng.choice((1, 6)),
+        "request_retention_ms": 2 * MINUTE_MS,
+        "fences": 2,
+    }
+    return m.Limits(**{name: most for name, most in tight.items() if rng.random() < 0.35})
+
+
+def random_byte_limits(rng):
+    return m.ByteLimits(*map(rng.choice, ((0, 3, 30, 600), (0, 0, 100, 10_000), (0, 10))))
+
+
+def elect(s):
+    s.apply(c.BeginTerm(s.state.term + 1, "n1", random_limits(s.rng), "wall", FIRST_TZDATA))
+    s.apply(c.SetByteLimits(random_byte_limits(s.rng)), c.ClockBase("majority"))
+
+
+def upgrade(s):
+    s.apply(c.UseSchema(min(c.SCHEMA, s.state.schema + s.pick(1, 1, 4))))
+
+
+def restore_backup(s):
+    s.apply(c.BeginIncarnation(s.state.incarnation, f"c{s.state.index}", True))
+
+
+def grant(s):
+    s.apply(*(c.Grant(name, "w", "w") for name in s.some(s.state.waiting, 12)))
+    s.grants = [*s.grants, *s.state.leases.items()][-20:]
+
+
+def work(s):
+    s.apply(*map(s.report, s.some(s.state.leases, 8)))
+    grant(s)
+
+
+def fail(s):
+    how = s.pick("why", "line\n" * 100), s.chance(0.4), s.pick(0, 1, 2 * MINUTE_MS), b"details"
+    held = s.some(s.state.leases.items(), 8)
+    s.apply(*(c.Complete(*each, m.AttemptOutcome.FAILED, b"", "Boom", *how) for each in held))
+    grant(s)
+
+
+def drain(s):
+    """Gives every run that can start the same result."""
+    outcome = s.pick(m.AttemptOutcome.SUCCEEDED, m.AttemptOutcome.FAILED, m.AttemptOutcome.FAILED)
+    output = (b"1",) if outcome is m.AttemptOutcome.SUCCEEDED else (b"", "Boom", "why", False)
+    for _ in range(4):
+        advance_parents(s)
+        grant(s)
+        s.apply(*(c.Complete(*held, outcome, *output) for held in s.state.leases.items()))
+
+
+def give_back(s):
+    s.apply(*(c.Release(*held, "why") for held in s.some(s.state.leases.items(), 8)))
+    grant(s)
+
+
+def report_late(s):
+    for held in s.some(s.grants, 3):
+        stuck = c.Expire(*held, "it does not stop", b"details")
+        outcome = s.pick(m.AttemptOutcome.SUCCEEDED, m.AttemptOutcome.CANCELLED)
+        s.apply(s.pick(c.Complete(*held, outcome), c.Release(*held, "why"), stuck))
+
+
+def save_progress(s):
+    resource = s.pick("shared", "shared", f"{s.namespace}/a", f"{s.namespace}/b")
+    for held in sorted(s.some(s.state.leases.items(), 4), key=lambda each: each[1]):
+        fence = c.AdvanceFence(*held, resource, s.pick(1, 30, 60) * MINUTE_MS)
+        s.apply(fence, c.SaveCheckpoint(*held, bytes(s.pick(4, 4, 100))))
+
+
+def share_fence(s):
+    """Lets a run of each namespace advance one fence."""
+    for namespace in NAMESPACES:
+        s.apply(s.definition(s.key(), f"{namespace}/x", m.JobSpec("h", overlap=m.Overlap.ALLOW)))
+        s.apply(c.TriggerJob(key := s.key(), f"{namespace}/x", None))
+        if held := s.apply(c.Grant(f"{namespace}/x/manual-{key.id}", "w", "w")):
+            s.apply(c.AdvanceFence(held.name, held.last_token, "shared", MINUTE_MS))
+
+
+def join_hosts(s):
+    queues = s.pick(QUEUES[:1], QUEUES)
+    for number in s.some(range(1, 8), s.pick(2, 6)):
+        s.apply(c.JoinHost(f"h{number}", queues, s.pick("", "other:a"), ()))
+
+
+ACTIONS = {
+    wait: 2,
+    tick: 10,
+    lead: 12,
+    **dict.fromkeys(LOOPS, 2),
+    overlap_on_hosts: 3,
+    report_problem: 1,
+    elect: 1,
+    upgrade: 0.4,
+    restore_backup: 0.5,
+    grant: 2,
+    work: 10,
+    fail: 4,
+    drain: 2,
+    give_back: 1,
+    report_late: 1,
+    save_progress: 2,
+    share_fence: 0.4,
+    join_hosts: 0.4,
+    Shard.change_hosts: 1,
+    Shard.use_lease: 0.3,
+}

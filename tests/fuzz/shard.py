@@ -1,0 +1,179 @@
+"""What the actions of the fuzzer work with: a shard's state, random choices and job definitions."""
+
+from msgspec.structs import replace
+
+from tests.fuzz.log import Log, downgraded, proposable
+from tests.properties.tzif import OneChange
+from tests.properties.world import World
+from tests.release import mixed_history
+from tests.release.mixed_history import JOBS, MINUTE_MS, START_MS, seen
+from tocsin_node.core import command as c
+from tocsin_node.core import model as m
+from tocsin_node.core.access import ADMIN_NAMESPACE, ROOT, Actor
+from tocsin_node.core.result import Applied
+from tocsin_node.core.rules import splitting, zones
+from tocsin_node.planning import planner
+
+NAMESPACES = ("default", "other", "third")
+JOB_NAMES = (*(f"j{number}" for number in range(JOBS)), "notify", "digest")
+FIRST_TZDATA = "2100a"
+EVENTS = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY}))
+PAYLOADS = (b"", b'{"a":1}', b'{"a":2,"b":3}', b'{"a":[[[[[]]]]]}')
+PARAMS = m.Param("p", default="1"), m.Param("p", "INTEGER", "2"), m.Param("a", "NUMBER", "1.25")
+
+
+def zone_rules(key, release):
+    """Invented rules. Each release has other offsets."""
+    offset_s = int(release[:4]) % 5 * 60
+    data = OneChange(offset_s, offset_s + 3_600, START_MS // 1_000 + 1_200).file()
+    return m.ZoneRules(key, release, data)
+
+
+class Shard(mixed_history.Shard):
+    """Adds later features, and requests in flight, to the generator of released histories."""
+
+    # The generators of the property tests, and the names that they use.
+    schedule, after, gate, use_lease = World.schedule, World.after, World.gate, World.use_lease
+    random = property(lambda self: self.rng)
+
+    def __init__(self, cluster, schema):
+        self.cluster, self.rng, self.theme = cluster, cluster.rng, cluster.theme
+        self.log = Log(cluster.observer, cluster.restart_every)
+        self.state, self.namespaces = self.log.state, NAMESPACES[:1]
+        self.is_slow = False  # whether new commands stay in flight
+        self.in_flight, self.recent, self.grants, self.sweep = [], [], [], None
+        self.apply(c.BeginTerm(1, "n1", cluster.limits, "wall", FIRST_TZDATA), c.UseSchema(schema))
+        self.apply(c.SetByteLimits(cluster.byte_limits))
+
+    @property
+    def now_ms(self):
+        return self.cluster.now_ms
+
+    @property
+    def namespace(self):
+        return self.namespaces[0]
+
+    def apply(self, *commands):
+        """Proposes commands. Returns the last one's value or True, if it was applied at once."""
+        commands = proposable(commands, self.state.schema)
+        if self.is_slow or not commands:
+            self.in_flight += commands
+            return None
+        self.recent = [*self.recent, *(each for each in commands if hasattr(each, "request"))][-4:]
+        parts = [commands]
+        if splitting.is_heavy(self.state, commands):
+            for command in splitting.cancellations(self.state, commands, self.now_ms):
+                self._append([command])
+            parts = list(splitting.split(self.state, commands))
+        *_, result = map(self._append, parts)
+        if not isinstance(result, Applied):
+            return None
+        return True if result.value is None else result.value
+
+    def _append(self, commands):
+        """Commands in flight, which were planned on an earlier state, may share the entry."""
+        before, after = [], []
+        if self.in_flight and self.rng.random() < 0.7:
+            self.rng.choice((before, after)).extend(self.in_flight)
+            self.in_flight = []
+        return self.log.append(self.now_ms, before + commands + after)[-1 - len(after)]
+
+    def key(self):
+        """A new request. Some reuse an id, which is accepted once the cluster has forgotten it."""
+        id_ = f"r{self.rng.getrandbits(24):x}"
+        key = c.RequestKey(id_, id_.encode(), self.maybe(0.2, self.now_ms, 0))
+        if self.chance(self.cluster.id_reuse):
+            key = replace(key, id="reused")
+        if not self.state.access.enabled:
+            return key
+        return replace(key, scope=self.namespace, actor=Actor(ROOT, "0" * 16, "Call", True))
+
+    user, request = apply, key
+
+    def pick(self, *values):
+        return self.rng.choice(values)
+
+    def chance(self, probability):
+        return self.rng.random() < probability
+
+    def some_job(self):
+        """Mostly the job that `users.focus` chose, so that requests meet."""
+        name = f"{self.namespace}/{self.maybe(0.75, self.cluster.focus, self.pick(*JOB_NAMES))}"
+        return self.state.job(self.maybe(0.03, f"{ADMIN_NAMESPACE}/notify", name))
+
+    def calendars(self, job):
+        return self.state.calendars_of(job.template)
+
+    def spec(self, namespace, number):
+        if number >= JOBS:
+            return self.subscription(namespace)
+        maybe = self.maybe
+        upstream = maybe(0.1, NAMESPACES[0], namespace)
+        spec = World.spec(self) if self.chance(0.2) else super().spec(upstream, number)
+        own = (name for name in self.state.calendars if m.namespace_of(name) == namespace)
+        spec = replace(
+            spec,
+            payload=self.pick(*PAYLOADS),
+            catchup_limit=min(spec.catchup_limit, 8),
+            keep_runs=maybe(0.2, 1, spec.keep_runs),
+            exclusions=tuple(sorted(self.some(own, self.pick(0, 1, 2)))) if spec.schedules else (),
+            on_excluded=self.pick(*m.OnExcluded),
+            must_succeed_within_ms=maybe(0.2, 2 * MINUTE_MS, 0),
+            pause_after_failures=maybe(0.1, 1, spec.pause_after_failures),
+            start_paused=self.chance(0.03),
+            needs=tuple(replace(each, same_day=self.chance(0.05)) for each in spec.needs),
+            params=maybe(0.2, (self.pick(*PARAMS),), ()),
+        )
+        if not (spec.schedules or spec.after) and self.chance(0.3):
+            spec = replace(spec, params=(m.Param("p"),))
+        if self.chance(0.2):
+            spec = replace(spec, concurrency_key="k", max_concurrent_per_key=self.pick(1, 2))
+        if (fan_out := spec.fan_out) is None:
+            return spec
+        count = min(fan_out.count, m.CHILDREN_MAX)
+        names = maybe(0.3, tuple(f"p{index}" for index in range(count)), ())
+        fan_out = replace(fan_out, count=count, names=names, stop_on_failure=self.chance(0.3))
+        if not count:
+            fan_out = replace(fan_out, jitter_ms=maybe(0.2, MINUTE_MS, 0))
+        return replace(spec, fan_out=fan_out, start_deadline_ms=None)
+
+    def subscription(self, namespace):
+        is_for_all = namespace == ADMIN_NAMESPACE
+        notify = m.Notify(
+            self.maybe(0.8 * (self.state.schema >= 7), EVENTS, tuple(sorted(m.RELEASED_EVENTS))),
+            jobs=() if is_for_all else self.maybe(0.2, (f"{namespace}/j0",), ()),
+            after_failures=self.pick(0, 0, 2),
+            summary_ms=self.pick(0, 5 * MINUTE_MS),
+            all_namespaces=is_for_all,
+        )
+        queue = self.maybe(0.8 * is_for_all, "admin", "default")
+        return m.JobSpec("h", queue=queue, overlap=m.Overlap.ALLOW, notify=notify)
+
+    def store_zone(self, key):
+        if key not in (None, *zones.FIXED, *self.state.zones):
+            self._append([c.SetZones((zone_rules(key, self.state.tzdata),))])
+
+    def definition(self, key, name, spec):
+        """The command that creates or edits a job; None if a leader would not propose one yet."""
+        state, spec = self.state, downgraded(spec, self.state.schema)
+        for schedule in spec.schedules:
+            self.store_zone(zones.zone_of(schedule))
+        if (versions := state.current_calendars(spec)) is None:
+            return None
+        schedules = tuple(zones.with_rules(state, zones.bare(each)) for each in spec.schedules)
+        spec = replace(spec, schedules=schedules, calendars=versions)
+        calendars = state.calendars_of(spec)
+        if (job := state.job(name)) is None:
+            return c.CreateJob(key, name, spec, *planner.first(name, spec, self.now_ms, calendars))
+        times = {"anchor_time_ms": job.anchor_time_ms, "mark_time_ms": self.now_ms}
+        plan = planner.plan_after(name, spec, calendars=calendars, **times)
+        settled = self.settled(job)
+        return settled and c.UpdateJob(key, *seen(job), spec, settled[0], plan)
+
+    def settled(self, job):
+        """The decisions and plan for an edit of a job; None if it needed another step first."""
+        try:
+            return planner.settle(job, self.now_ms, self.calendars(job))
+        except planner.Backlog as backlog:
+            self.apply(backlog.step)
+            return None

@@ -1,0 +1,46 @@
+"""A seeded part of `python -m tests.fuzz`. A failure prints the command that replays it."""
+
+import random
+
+import pytest
+
+from tests.fuzz import history, interruptions
+from tests.fuzz.log import Observer
+from tests.fuzz.search import Search, shrink
+from tests.support.bounds import report
+from tocsin_node.core.command import SCHEMA
+
+pytestmark = pytest.mark.slow
+
+
+def test_no_entry_raises_until_every_bound_and_command_is_reached():
+    """A new command needs an action in this folder. A new bound may need one, or a lower value."""
+    search = Search(0)
+    for _ in range(1_000):
+        search.play_next()
+        if not search.unreached():
+            break
+    print(report(search.observer.crossed))
+    assert search.unreached() == []
+
+
+@pytest.mark.parametrize("operation", interruptions.OPERATIONS)
+def test_an_interrupted_operation_ends(operation):
+    cases = list(interruptions.cases((SCHEMA - 1, SCHEMA), [operation]))
+    assert max(case.step for case in cases) >= 2, "the operation must take several steps"
+    for case in random.Random(0).sample(cases, 8):
+        interruptions.play(interruptions.Case.parse(str(case)), Observer())
+
+
+def test_a_printed_history_replays_exactly(capsys):
+    found, logs = history.History(1, history.random_steps(random.Random(1), 100)), []
+    for each in found, history.History.parse(str(found)):
+        history.play(each, Observer(verbose=True))
+        logs.append(capsys.readouterr().out)
+    assert "Grant(" in logs[0]
+    assert logs[0] == logs[1]
+
+
+def test_a_failing_history_shrinks_to_the_steps_that_matter():
+    found = history.History.parse("1,define:1,tick:2,unknown:3,work:4,tick:5")
+    assert str(shrink(found, "KeyError in shrink > play > take")) == "1,unknown:3"

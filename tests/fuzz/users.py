@@ -1,0 +1,250 @@
+"""The requests of users. Each action takes a `Shard`."""
+
+from msgspec.structs import replace
+
+from tests.fuzz.shard import JOB_NAMES, PAYLOADS, Shard, zone_rules
+from tests.release.mixed_history import JOBS, MINUTE_MS, NO_REQUEST, QUEUES, seen
+from tocsin_node.core import command as c
+from tocsin_node.core import model as m
+from tocsin_node.core.access import ADMIN_NAMESPACE
+from tocsin_node.core.rules import backfill as backfills
+from tocsin_node.core.rules import zones
+from tocsin_node.planning import downstream, planner
+from tocsin_node.planning.backfill import candidates
+from tocsin_node.planning.repair import Span, Survey
+
+
+def focus(s):
+    s.cluster.focus = s.pick(*JOB_NAMES[: s.pick(JOBS, None)])
+
+
+def apply_file(s):
+    items = (
+        s.definition(NO_REQUEST, f"{s.namespace}/{name}", s.spec(s.namespace, number))
+        for number, name in enumerate(JOB_NAMES[: s.pick(2, JOBS, JOBS + 1, None)])
+    )
+    s.apply(c.ApplyJobs(s.key(), tuple(item or "=" for item in items)))
+
+
+def create_many(s):
+    names = [f"{s.namespace}/{name}" for name in s.some((*JOB_NAMES, "x", "y", "z"), 2)]
+    spec = m.JobSpec("h", schedules=(m.Schedule(m.ScheduleKind.CRON, "* * * * *"),))
+    times = [planner.first(names[0], spec, s.now_ms)[1].next_time_ms]
+    columns = [c.encode_definition(spec)], times, names, [0], [0], [b"1"]
+    key = s.key()
+    batches = s.maybe(0.3, ((key, 1), (replace(key, id=f"{key.id}b"), 1)), ())
+    s.apply(c.CreateJobs(key, s.now_ms, *columns, batches))
+
+
+def define(s):
+    """Replaces a job, now and then with one of another kind."""
+    number = JOB_NAMES.index(s.pick(s.cluster.focus, s.pick(*JOB_NAMES)))
+    spec = s.spec(s.namespace, s.maybe(0.2, s.rng.randrange(len(JOB_NAMES)), number))
+    s.apply(s.definition(s.key(), f"{s.namespace}/{JOB_NAMES[number]}", spec))
+
+
+def edit(s):
+    if job := s.some_job():
+        options = {
+            "queue": QUEUES,
+            "payload": PAYLOADS,
+            "overlap": m.Overlap,
+            "keep_runs": (0, 1, 3),
+        }
+        changes = {name: s.pick(*options[name]) for name in s.some(options, 2)}
+        s.apply(s.definition(s.key(), job.name, replace(job.spec, **changes)))
+
+
+def subscribe_to_all(s):
+    home = s.cluster.home
+    home.apply(home.definition(s.key(), "admin/notify", home.subscription(ADMIN_NAMESPACE)))
+
+
+def delete(s):
+    busy = [each.subject.partition(" ")[0] for each in s.state.wide_active.values()]
+    if job := s.state.job(s.pick("", *busy)) or s.some_job():
+        s.apply(c.DeleteJob(s.key(), job.name, s.pick(0, job.version), s.chance(0.9)))
+
+
+def pause(s, job=None):
+    if (job := job or s.some_job()) and (settled := s.settled(job)):
+        options = s.chance(0.7), *_pause_end(s), s.pick(*m.PauseCause)
+        s.apply(c.PauseJob(s.key(), *seen(job), "why", *settled, *options))
+
+
+def _pause_end(s):
+    until_ms = s.now_ms + 2 * MINUTE_MS
+    return s.pick((0, False), (until_ms, False), (until_ms, True))
+
+
+def resume(s):
+    for name in s.some((name for name, job in s.state.jobs.items() if job.paused), 1):
+        if job := s.state.job(name):
+            plan = s.pick(planner.resume, planner.settle)  # the second skips
+            s.apply(c.ResumeJob(s.key(), *seen(job), *plan(job, s.now_ms, s.calendars(job))))
+
+
+def pause_scope(s):
+    scope = s.pick((m.ScopeKind.NAMESPACE, s.namespace), (m.ScopeKind.QUEUE, s.pick(*QUEUES)))
+    options = s.now_ms + MINUTE_MS, s.chance(0.7), s.pick(m.PauseCause.PERSON, m.PauseCause.RESTORE)
+    s.apply(c.PauseGate(s.key(), *scope, True, "why", *options))
+
+
+def delete_limits(s):
+    s.apply(*(c.DeleteGate(s.key(), *scope, 0) for scope in s.some(s.state.gates, 1)))
+
+
+def trigger(s):
+    if job := s.some_job():
+        s.apply(*(_trigger(s, job) for _ in range(s.pick(1, 1, 2, 6))))
+
+
+def _trigger(s, job):
+    spec, only = job.template, ()
+    if spec.fan_out and s.chance(0.3):
+        parts = spec.fan_out.names or [str(index) for index in range(spec.fan_out.count)]
+        only = tuple(sorted(s.some(parts or s.state.roster.by_queue.get(spec.queue, ()), 2)))
+    payload = s.maybe(0.4, s.pick(*PAYLOADS), None)
+    return c.TriggerJob(
+        s.key(),
+        job.name,
+        payload,
+        delay_ms=s.maybe(0.3, s.pick(1, 2, 3) * MINUTE_MS, 0),
+        params=b'{"%s":3}' % spec.params[0].name.encode() if spec.params else b"",
+        version=job.version if spec.params or only else 0,
+        default_args=s.maybe(0.5 * bool(payload), ("a",), ()),
+        only=only,
+    )
+
+
+def reschedule(s):
+    for name in s.some((name for name in s.state.runs if "/manual-" in name), 2):
+        s.apply(c.RescheduleRun(s.key(), name, s.pick(0, MINUTE_MS), 0))
+
+
+def change_runs(s):
+    """Cancels, retries or moves many runs of one job, in any state and order."""
+    if job := s.some_job():
+        names = s.some((name for name, run in s.state.runs.items() if run.job == job.name), 12)
+        retry = c.RetryRuns(s.key(), names, s.chance(0.5), s.chance(0.3))
+        s.apply(s.pick(c.CancelRuns(s.key(), names, ""), c.MoveRuns(s.key(), names), retry))
+
+
+def sweep(s):
+    if s.sweep is None or s.sweep.last:
+        s.sweep = c.SweepRuns(s.key(), s.chance(0.5), (), "", False, s.chance(0.5), s.chance(0.3))
+    s.sweep = replace(s.sweep, names=s.some(s.state.runs, 8), last=s.chance(0.3))
+    s.apply(s.sweep)
+
+
+def repeat(s):
+    s.apply(s.pick(None, *s.recent))
+
+
+def backfill(s):
+    if job := s.some_job():
+        begin_backfill(s, job, s.pick(2, 6), again=s.chance(0.6), with_downstream=s.chance(0.6))
+
+
+def begin_backfill(s, job, minutes, *, again, with_downstream):
+    key, plan, to_ms = s.key(), downstream.Plan(), job.mark_time_ms
+    from_ms = max(
+        to_ms - minutes * MINUTE_MS, 0 if again else s.state.ledger[job.name].floor_ms + 1
+    )
+    order = backfills.Order(job.name, from_ms, to_ms, s.pick(1, 3, 6), key.id if again else "")
+    times = [ms for ms, _, is_allowed in candidates(s.state, order, from_ms - 1) if is_allowed]
+    if times and with_downstream:
+        list(downstream.plan_rerun(s.state, job, times, lambda _: True, plan))
+    rerun = tuple(plan.jobs) if len(plan.jobs) > 1 else ()
+    total = len(times) + sum(each.count for each in rerun[1:])
+    what = from_ms, to_ms, order.at_once, total, order.again, rerun
+    s.apply(c.BeginBackfill(key, job.name, job.uid, *what))
+
+
+def repair(s, job=None):
+    job = job or s.some_job()
+    if not job or s.state.schema < c.BeginRepair.schema:
+        return
+    period = Span(s.now_ms - 8 * MINUTE_MS, s.now_ms)
+    survey = Survey(s.state, period, s.now_ms, lambda _: True, lambda _: True)
+    list(survey.make([job.name]))
+    if survey.run_count:
+        runs = tuple(run for each in survey.jobs.values() for run in each.runs)
+        plan = survey.parts(job), runs, survey.after_times()
+        s.apply(c.BeginRepair(s.key(), *period, s.state.index, *plan))
+
+
+def dismiss(s):
+    if job := s.some_job():
+        for minutes in s.some(range(8), 2):
+            from_ms = s.now_ms - minutes * MINUTE_MS
+            period = s.maybe(0.2, (None, None), (from_ms, from_ms + MINUTE_MS))
+            s.apply(c.DismissFailures(s.key(), job.name, *period))
+
+
+def cancel_backfill(s, job=None):
+    if not (job := job or s.some_job()):
+        return
+    if s.state.schema >= c.CancelBackfills.schema:
+        others = tuple(name for name in s.state.jobs if m.namespace_of(name) == s.namespace)
+        s.apply(c.CancelBackfills(s.key(), job.name, others))
+    elif change := backfills.of_job(s.state, job.name):
+        s.apply(c.EndBackfill(s.key(), change.id, True))
+
+
+def set_calendar(s, name=""):
+    name, zone = (
+        name or f"{s.namespace}/c{s.pick(0, 1)}",
+        s.pick("UTC", "Europe/Berlin", "Asia/Kolkata"),
+    )
+    s.store_zone(zone)
+    crons = (f"*/{s.pick(3, 5, 7)} * * * *",)
+    spec = m.CalendarSpec(zone, crons=crons, rules=s.state.zones.get(zone, ""))
+    old = s.state.calendars.get(name)
+    s.apply(c.SetCalendar(s.key(), name, old.version if old else 0, spec))
+
+
+def delete_calendar(s):
+    s.apply(*(c.DeleteCalendar(s.key(), name, 0) for name in s.some(s.state.calendars, 1)))
+
+
+def update_tzdata(s):
+    """Updates every shard. The lock in the home shard keeps this apart from a move."""
+    if s.cluster.home.state.moves.unfinished():
+        return
+    release, s.is_slow = f"{int(s.state.tzdata[:4]) + 1}a", False
+    too_large = m.ZoneRules("Asia/Tokyo", release, bytes(zones.RULES_BYTES_MAX + 1))
+    for shard in s.cluster.shards.values():
+        state, keys = shard.state, tuple(sorted(shard.state.zones))
+        shard.apply(c.SetZones((too_large, *(zone_rules(key, release) for key in keys))))
+        shard.apply(c.BeginTzdata(state.tzdata, release, keys, len(state.jobs)))
+
+
+ACTIONS = {
+    focus: 4,
+    apply_file: 1,
+    create_many: 0.3,
+    define: 3,
+    edit: 3,
+    subscribe_to_all: 0.5,
+    delete: 2,
+    pause: 2,
+    resume: 3,
+    pause_scope: 0.5,
+    delete_limits: 0.7,
+    trigger: 5,
+    reschedule: 0.5,
+    change_runs: 3,
+    sweep: 1,
+    repeat: 1,
+    backfill: 3,
+    repair: 3,
+    dismiss: 0.5,
+    cancel_backfill: 1,
+    set_calendar: 1,
+    delete_calendar: 0.3,
+    update_tzdata: 0.5,
+    Shard.cancel: 2,
+    Shard.retry: 3,
+    Shard.gate: 0.7,
+}
