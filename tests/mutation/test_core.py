@@ -21,6 +21,7 @@ from tocsin_node.core import machine
 from tocsin_node.core.rules import (
     alerts,
     checks,
+    covering,
     dependants,
     fence,
     jobs,
@@ -300,7 +301,7 @@ MUTATIONS = (
     Mutation(
         "the mark moves without the outcome",
         occurrences._decide,
-        "_record(state, job, occurrence_ms, Outcome.COALESCED, run=covering)",
+        "_record(state, job, occurrence_ms, Outcome.COALESCED, run=waiting)",
         "pass",
     ),
     Mutation(
@@ -455,7 +456,7 @@ MUTATIONS = (
     Mutation("a lapsed run stays RUN in the ledger", runs.lapse, "outcome=Outcome.SKIPPED, ", ""),
     Mutation(
         "an occurrence is covered by a run of another definition",
-        occurrences._covering,
+        covering._may_grow,
         "same_execution(state.spec_of(run), job.spec)",
         "True",
     ),
@@ -506,7 +507,7 @@ MUTATIONS = (
     Mutation(
         "a run overlaps one that forbids it",
         lease.excluded_by,
-        "holds.may_overlap(state.runs[name])",
+        "holds.may_run_together(state, run, state.runs[name])",
         "True",
     ),
     Mutation("too many runs are kept", runs._after_end, "retain(state, own)", "pass"),

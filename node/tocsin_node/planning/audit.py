@@ -26,7 +26,7 @@ from tocsin_node.core.model import (
     Span,
     utc_name,
 )
-from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX

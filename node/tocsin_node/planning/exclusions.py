@@ -25,7 +25,7 @@ from tocsin_node.core.model import (
     OnExcluded,
     Outcome,
 )
-from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.schedule import Exclusion, Timetable, exclusion_of, jitter_ms
 
 COUNT_EXACT_MAX = 1_000  # a stretch's nominal times are counted exactly up to this many

@@ -31,9 +31,9 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.rules.backfill import REASON
-from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.rules.children import summary
 from tocsin_node.core.rules.sharding import halts
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner

@@ -31,7 +31,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import reruns
-from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows

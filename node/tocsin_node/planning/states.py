@@ -23,9 +23,9 @@ from tocsin_node.core.model import (
     RunState,
     utc_name,
 )
-from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store import out_of_date
 from tocsin_node.core.store.after_results import upstream_job
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.results import ResultReader, is_forgotten, nominal_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import after_states, windows

@@ -36,8 +36,8 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, capacity, checks, needs, reruns, runs
-from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.history import divide_range
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
 from tocsin_node.core.store.state import State
 

@@ -17,8 +17,6 @@ from tocsin_node.core.rules import bulk, capacity, checks, zones
 from tocsin_node.core.store.history import drop_calendar, put_calendar
 from tocsin_node.core.store.state import State
 
-EXCLUDED = "excluded"  # the ledger's reason for a time that a calendar excludes
-
 
 def refusal(state: State, spec: JobSpec) -> Rejected | None:
     """Rejects a job definition if a calendar is missing, or changed since the leader read it."""

@@ -31,7 +31,6 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     bulk,
-    calendars,
     capacity,
     checks,
     covering,
@@ -42,6 +41,7 @@ from tocsin_node.core.rules import (
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.run_index import RunIndex, added
 from tocsin_node.core.store.runs import enter_pending, in_creation_order, put_run
 from tocsin_node.core.store.state import State
@@ -357,7 +357,7 @@ def _record_behind(
             each.count,
             outcome=Outcome.SKIPPED if each.excluded else outcome,
             run="" if each.excluded else run,
-            reason=calendars.EXCLUDED if each.excluded else reason,
+            reason=EXCLUDED if each.excluded else reason,
         )
 
 

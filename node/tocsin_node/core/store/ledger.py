@@ -14,6 +14,7 @@ import msgspec
 
 from tocsin_node.core.model import Outcome, Range, Span
 
+EXCLUDED = "excluded"  # the reason of a time that a calendar excludes
 RANGES_MAX = 1_000  # per job; about 300 bytes each
 # `Ledger.epoch` has this value if several jobs may share the ledger. Copy such a ledger before
 # writing to it.
