@@ -13,8 +13,6 @@ from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.planning.causes import Causes, Sees
 
-ALL_STUCK = "stuck handlers take every slot of the workers"
-
 
 def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     """Explains from the replicated state why a run waits; "" if that does not show the reason."""
@@ -62,9 +60,18 @@ def unserved(queue: str, handler: str, features: Features, offering: Sequence[Se
         return f"all workers that offer handler {handler!r} on queue {queue!r} are draining"
     if all(session.draining or session.quiet for session in offering):
         return f"no worker that offers handler {handler!r} has sent a recent heartbeat"
-    if all(each.draining or each.quiet or each.stuck >= each.slots for each in offering):
-        return f"{ALL_STUCK} that offer handler {handler!r} on queue {queue!r}"
+    if are_stuck(features, offering):
+        return (
+            f"stuck handlers take every slot of the workers that offer handler {handler!r} "
+            f"on queue {queue!r}"
+        )
     return ""
+
+
+def are_stuck(features: Features, offering: Sequence[Session]) -> bool:
+    """Whether some workers would take a run, but all their slots are stuck."""
+    able = [each for each in _supporting(features, offering) if not (each.draining or each.quiet)]
+    return bool(able) and all(each.stuck >= each.slots for each in able)
 
 
 def _supporting(features: Features, offering: Sequence[Session]) -> list[Session]:

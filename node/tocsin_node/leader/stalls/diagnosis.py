@@ -54,7 +54,7 @@ class Diagnosis:
         self, state: State, now_ms: int, serving: Serving, sees: Callable[[str], bool]
     ) -> None:
         self._state, self._now_ms, self._serving = state, now_ms, serving
-        self._unserved: dict[Route, str] = {}
+        self._unserved: dict[Route, Stall | None] = {}
         self._upstream = BlockedJobs(Causes(state), sees)
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
@@ -114,19 +114,23 @@ class Diagnosis:
             return Stall(kinds.NOT_GRANTED, queue, missing_grant(queue, job))
         if paused := self._paused(ScopeKind.QUEUE, queue):
             return paused
-        if has_runs and (message := self.unserved(route)):
-            return Stall(kinds.NO_WORKER, queue, message)
-        return None
+        return self.missing_worker(route) if has_runs else None
 
     def unserved(self, route: Route) -> str:
         """Explains why no worker will take runs with this queue, handler and required features.
 
         Returns "" if a worker may take them, or if this node does not know the workers.
         """
+        stall = self.missing_worker(route)
+        return stall.message if stall else ""
+
+    def missing_worker(self, route: Route) -> Stall | None:
         if route not in self._unserved:
-            sessions = self._serving(*route[:2])
-            known = sessions is not None
-            self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
+            sessions, stall = self._serving(*route[:2]), None
+            if sessions is not None and (message := explain.unserved(*route, sessions)):
+                fix = kinds.STUCK_FIX if explain.are_stuck(route[2], sessions) else ""
+                stall = Stall(kinds.NO_WORKER, route[0], message, fix=fix, route=route)
+            self._unserved[route] = stall
         return self._unserved[route]
 
     def _paused(self, kind: ScopeKind, name: str) -> Stall | None:

@@ -24,7 +24,6 @@ from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKi
 from tocsin_node.core.rules import notifications, silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
-from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
@@ -262,10 +261,10 @@ class FindingScan:
                 # worker. Record the missing worker without announcing it, so that an incident that
                 # is already open for that worker does not end.
                 is_idle = False
-                if (missing := _missing_worker(diagnosis, stall.route)) is not None:
+                if (missing := diagnosis.missing_worker(stall.route)) is not None:
                     yield from self._of_workers(missing, is_blocking=True, is_hidden=True)
         route = job.template.queue, job.template.handler, ()
-        if is_idle and (missing := _missing_worker(diagnosis, route)) is not None:
+        if is_idle and (missing := diagnosis.missing_worker(route)) is not None:
             yield from self._of_workers(missing, is_blocking=False, is_hidden=False)
 
     def _of_workers(
@@ -291,8 +290,3 @@ class _Condition(NamedTuple):
     stall: Stall
     is_blocking: bool
     is_hidden: bool  # not announced, because a broader problem is reported instead
-
-
-def _missing_worker(diagnosis: Diagnosis, route: Route) -> Stall | None:
-    message = diagnosis.unserved(route)
-    return Stall(kinds.NO_WORKER, route[0], message, route=route) if message else None

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits
 from tocsin_node.core.rules import limits
-from tocsin_node.leader.dispatch.explain import ALL_STUCK
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.planning import pause_causes
 from tocsin_node.planning.causes import RepairPeriod
@@ -54,6 +53,7 @@ NO_WORKER = Kind(
     "no worker on queue {subject} offers the handler of some runs",
     "start a worker that offers the handler on queue {subject}, or correct the job",
 )
+STUCK_FIX = "restart the workers that tocsin worker list shows as stuck"
 STRANDED = Kind(
     "stranded",
     "runs on queue {subject} were stranded by an edit",
@@ -107,8 +107,6 @@ class Stall:
         return self.repair.to_ms if self.repair else 0
 
     def fix_for(self, job: str) -> str:
-        if self.kind is NO_WORKER and self.message.startswith(ALL_STUCK):
-            return "restart the workers that tocsin worker list shows as stuck"
         return self.fix or self.kind.fix.format(subject=self.subject, job=job)
 
 
