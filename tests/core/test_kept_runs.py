@@ -191,6 +191,7 @@ def test_one_entry_ages_a_bounded_number_of_runs():
         assert (len(m.runs()), m.state.usage.payload_bytes) == (1_200, left)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, 12, 3))
 def test_every_failure_is_stored_or_counted_and_a_restored_replica_agrees(seed):
     rng, jobs = random.Random(seed), ["a/x", "a/y", "a/z", "b/x"]

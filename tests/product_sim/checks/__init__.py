@@ -5,6 +5,7 @@ Write a check from the manual, and name the page. It must not call the product's
 
 from tests.product_sim.checks.after import After
 from tests.product_sim.checks.backfills import Backfills
+from tests.product_sim.checks.dropped import DroppedRuns
 from tests.product_sim.checks.endings import Cancellations, Failures, Successes
 from tests.product_sim.checks.executions import Executions
 from tests.product_sim.checks.fan_out import PartialRuns, Stops
@@ -21,5 +22,5 @@ from tests.product_sim.checks.teams import Privacy
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
-    *(PartialRuns, Stops, Repairs, Notifications, Silences),
+    *(PartialRuns, Stops, Repairs, Notifications, Silences, DroppedRuns),
 )

@@ -66,6 +66,13 @@ def note_eviction(state: State, run: Run) -> None:
     if run.origin.child is not None or (is_partial and stage.state is not _FAILED):
         return
     kept = before = state.last_runs.get(job, ())
+    id_, end_ms = run.name[len(job) + 1 :], stage.end_time_ms or 0
+    if not (stage.state is _FAILED or job in state.failed or state.run_indexes[job].done):
+        # The usual case where jobs outnumber the limit on finished runs: no failure is involved.
+        if not before or before[0].end_index <= stage.end_index:
+            last = LastRun(id_, stage.state, end_ms, stage.end_index, False)
+            state.last_runs[job] = _shared((last,))
+        return
     if before:
         newer = [each for each in before if _rank(each) > _rank(run)]
         if any(is_partial or not each.is_partial for each in newer):
@@ -73,7 +80,6 @@ def note_eviction(state: State, run: Run) -> None:
         kept = tuple(each for each in before if each in newer or is_partial > each.is_partial)
     stored = last_stored(state, job, full_only=not is_partial)
     if stored is None or _rank(stored) < _rank(run):
-        id_, end_ms = run.name[len(job) + 1 :], stage.end_time_ms or 0
         kept += (LastRun(id_, stage.state, end_ms, stage.end_index, is_partial),)
     if kept or before:
         put_last_runs(state, (job, kept))
