@@ -108,6 +108,19 @@ def test_sync_latency(tmp_path, monkeypatch, sync_ms, level):
     assert next(_checks.disk("n1", probe)).level == level
 
 
+def test_a_shard_reports_a_missing_link_only_to_a_member_that_is_up():
+    shard = SimpleNamespace(
+        id=1,
+        state="ACTIVE",
+        error="",
+        leader_id="n1",
+        unreachable_ids=("n2",),
+        raft_addresses={"n2": "127.0.0.1:7131"},
+    )
+    assert [each.level for each in _checks.shard(shard, {"n1", "n2"})] == ["failed"]
+    assert [each.level for each in _checks.shard(shard, {"n1"})] == ["ok"]
+
+
 def test_clock_skew():
     members = [SimpleNamespace(id="n", clock_skew=timedelta(seconds=s)) for s in (0.1, 0.6, -2)]
     levels = [each.level for each in _checks.clocks(members, timedelta(seconds=1))]

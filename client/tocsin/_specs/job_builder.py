@@ -181,6 +181,6 @@ def _http_payload(options: Mapping[str, Any]) -> bytes:
     try:
         return HttpPayload(**parts).to_json_bytes()
     except HttpPayloadError as error:
-        part, _, told = str(error).replace("needs poll_until", "needs --poll-until").partition(": ")
-        flag = fields[part.partition(".")[0]].flag
-        raise SpecError(f"{flag}: {told}") from error
+        problem = error.problem.replace("needs poll_until", "needs --poll-until")
+        flag = fields[error.field.partition(".")[0]].flag
+        raise SpecError(f"{flag}: {problem}") from error

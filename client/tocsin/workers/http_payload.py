@@ -19,10 +19,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tocsin.errors import TocsinError
 from tocsin.params import text_of
 from tocsin.worker._secrets import NAME_RULE, is_secret_name
 from tocsin.workers._http_conditions import LENGTH_MAX, Condition, parse_path
+from tocsin.workers._payload_error import PayloadError
 
 HANDLER = "http"
 METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"})
@@ -87,7 +87,7 @@ _OMITTED_IF_UNSET = (
 _CONDITION = "PATH=VALUE, such as ok=true or jobs.0.state=done|skipped"
 
 
-class HttpPayloadError(TocsinError, ValueError):
+class HttpPayloadError(PayloadError):
     """An HTTP job's payload is invalid. The message names the field and what was expected."""
 
 
@@ -170,9 +170,9 @@ class HttpPayload:
         unknown = sorted(set(value) - set(cls.__dataclass_fields__))
         if unknown:
             known = ", ".join(sorted(cls.__dataclass_fields__))
-            raise HttpPayloadError(f"{unknown[0]}: unknown field; valid fields: {known}")
+            raise HttpPayloadError(f"unknown field; valid fields: {known}", unknown[0])
         if "url" not in value:
-            raise HttpPayloadError("url: required field is missing")
+            raise HttpPayloadError("required field is missing", "url")
         value.setdefault("timeout_s", None)
         return cls(**value)
 
@@ -202,54 +202,54 @@ class HttpPayload:
             map(is_secret_name, self.secret_headers.values())
         ):
             # Not quoted: a common mistake is to give the value instead of its name.
-            raise HttpPayloadError(f"secret_headers: expected {NAME_RULE} for each header")
+            raise HttpPayloadError(f"expected {NAME_RULE} for each header", "secret_headers")
         _check_headers("secret_headers", self.secret_headers)
         plain = {name.lower() for name in self.headers}
         for name in self.secret_headers:
             if name.lower() in plain:
-                raise HttpPayloadError(f"secret_headers: {name} is also given as a plain header")
+                raise HttpPayloadError(f"{name} is also given as a plain header", "secret_headers")
 
     def _check_oauth2(self) -> None:
         """No error quotes a value, which could be the secret itself."""
         settings, keys = self.oauth2, ", ".join(_OAUTH2_KEYS)
         if not isinstance(settings, Mapping):
-            raise HttpPayloadError(f"oauth2: expected an object with the keys {keys}")
+            raise HttpPayloadError(f"expected an object with the keys {keys}", "oauth2")
         for key, value in settings.items():
             if key not in _OAUTH2_KEYS:
                 raise _wrong("oauth2", key, f"one of the keys {keys}")
             if not (isinstance(value, str) and 0 < len(value) <= URL_LENGTH_MAX):
                 raise HttpPayloadError(
-                    f"oauth2: {key} must be text of 1 to {URL_LENGTH_MAX} characters"
+                    f"{key} must be text of 1 to {URL_LENGTH_MAX} characters", "oauth2"
                 )
             if not value.isprintable() or _PLACE.search(value):
-                raise HttpPayloadError(f"oauth2: {key} must be one line, without placeholders")
+                raise HttpPayloadError(f"{key} must be one line, without placeholders", "oauth2")
         if missing := [key for key in _OAUTH2_REQUIRED if key not in settings]:
-            raise HttpPayloadError(f"oauth2: missing {', '.join(missing)}")
+            raise HttpPayloadError(f"missing {', '.join(missing)}", "oauth2")
         try:
             check_url(settings["token_url"])
         except HttpPayloadError:
             raise HttpPayloadError(
-                "oauth2: token_url must be an http or https URL without a user name or password"
+                "token_url must be an http or https URL without a user name or password", "oauth2"
             ) from None
         if not is_secret_name(settings["secret_name"]):
-            raise HttpPayloadError(f"oauth2: secret_name must be {NAME_RULE}")
+            raise HttpPayloadError(f"secret_name must be {NAME_RULE}", "oauth2")
         if settings.get("auth", "basic") not in ("basic", "post"):
-            raise HttpPayloadError("oauth2: auth must be basic or post")
+            raise HttpPayloadError("auth must be basic or post", "oauth2")
         if "authorization" in map(str.lower, (*self.headers, *self.secret_headers)):
-            raise HttpPayloadError("oauth2: cannot be used with an Authorization header")
+            raise HttpPayloadError("cannot be used with an Authorization header", "oauth2")
 
     def _check_expectations(self) -> None:
         _check_text("expect_text", self.expect_text, str, "text")
         _check_text("expect_json", self.expect_json, Condition.parse, _CONDITION)
         for key in ("expect_text", "expect_json"):
             if getattr(self, key) and self.method == "HEAD" and self.poll_until is None:
-                raise HttpPayloadError(f"{key}: the response to HEAD has no body")
+                raise HttpPayloadError("the response to HEAD has no body", key)
 
     def _check_polling(self) -> None:
         """Also gives each number one form, so that equal settings have equal bytes."""
         for key in _POLL_SETTINGS:
             if self.poll_until is None and getattr(self, key) is not None:
-                raise HttpPayloadError(f"{key}: needs poll_until")
+                raise HttpPayloadError("needs poll_until", key)
         for key in ("poll_until", "poll_fail"):
             value = getattr(self, key)
             if value is not None and re.fullmatch("(?!202)[2-5][0-9][0-9]", str(value)):
@@ -310,7 +310,7 @@ def check_url(url: object) -> urllib.parse.SplitResult:
         parts = urllib.parse.urlsplit(url)
         port = parts.port
     except ValueError as error:
-        raise HttpPayloadError(f"url: got {url!r}: {error}") from None
+        raise HttpPayloadError(f"got {url!r}: {error}", "url") from None
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
         raise _wrong("url", url, allowed)
     if "@" in parts.netloc:
@@ -410,4 +410,4 @@ def _wrong(where: str, got: object, expected: str) -> HttpPayloadError:
     shown = repr(got)
     if len(shown) > 100:
         shown = f"{shown[:97]}..."
-    return HttpPayloadError(f"{where}: got {shown}, expected {expected}")
+    return HttpPayloadError(f"got {shown}, expected {expected}", where)

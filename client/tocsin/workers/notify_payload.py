@@ -15,8 +15,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tocsin.errors import TocsinError
 from tocsin.worker import _secrets as secrets
+from tocsin.workers._payload_error import PayloadError
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
 HANDLER = "notify"
@@ -28,7 +28,7 @@ SECRET_NAME = secrets.SECRET_NAME
 _SIGNED_HEADERS = "webhook-"
 
 
-class NotifyPayloadError(TocsinError, ValueError):
+class NotifyPayloadError(PayloadError):
     """A subscription's payload is invalid. The message names the field and what was expected."""
 
 
@@ -60,9 +60,9 @@ class Webhook:
         _check_name("webhook.secret", self.secret)
         _check_name("webhook.url_secret", self.url_secret)
         if (self.url == "") == (self.url_secret == ""):
-            raise NotifyPayloadError("webhook.url: expected exactly one of url and url_secret")
+            raise NotifyPayloadError("expected exactly one of url and url_secret", "webhook.url")
         if not isinstance(self.escape_id, bool):
-            raise NotifyPayloadError("webhook.escape_id: expected true or false")
+            raise NotifyPayloadError("expected true or false", "webhook.escape_id")
         try:
             HttpPayload(
                 url="https://secret.invalid" if self.url_secret else self.url,
@@ -71,15 +71,15 @@ class Webhook:
                 timeout_s=self.timeout_s,
             )
         except HttpPayloadError as error:
-            raise NotifyPayloadError(f"webhook.{error}") from None
+            raise NotifyPayloadError(error.problem, f"webhook.{error.field}") from None
         for name in (*self.headers, *self.secret_headers):
             if name.lower().startswith(_SIGNED_HEADERS):
-                raise NotifyPayloadError(f"webhook.headers: {name} is reserved for the sender")
+                raise NotifyPayloadError(f"{name} is reserved for the sender", "webhook.headers")
         if "content-type" in map(str.lower, self.secret_headers):
-            raise NotifyPayloadError("webhook.secret_headers: Content-Type cannot be a secret")
+            raise NotifyPayloadError("Content-Type cannot be a secret", "webhook.secret_headers")
         for where, text in (("url", self.url), *self.headers.items()):
             if "{{" in text:
-                raise NotifyPayloadError(f"webhook.{where}: placeholders are not supported here")
+                raise NotifyPayloadError("placeholders are not supported here", f"webhook.{where}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -95,16 +95,17 @@ class NotifyPayload:
         if sum(map(bool, (self.webhook, self.command, self.destination))) != 1:
             raise NotifyPayloadError("expected exactly one of webhook, command and destination")
         if isinstance(self.command, str) or not isinstance(self.command, Sequence):
-            raise NotifyPayloadError("command: expected a list of a program and its arguments")
+            raise NotifyPayloadError("expected a list of a program and its arguments", "command")
         if len(self.command) > ARGUMENTS_MAX:
-            raise NotifyPayloadError(f"command: expected at most {ARGUMENTS_MAX} items")
+            raise NotifyPayloadError(f"expected at most {ARGUMENTS_MAX} items", "command")
         for number, part in enumerate(self.command):
             if not isinstance(part, str) or "\0" in part or len(part) > ARGUMENT_CHARS_MAX:
                 raise NotifyPayloadError(
-                    f"command[{number}]: expected text of at most {ARGUMENT_CHARS_MAX} characters"
+                    f"expected text of at most {ARGUMENT_CHARS_MAX} characters",
+                    f"command[{number}]",
                 )
         if self.command and not self.command[0]:
-            raise NotifyPayloadError("command[0]: expected a program")
+            raise NotifyPayloadError("expected a program", "command[0]")
 
     def to_json_bytes(self) -> bytes:
         """Encodes the payload. Equal payloads give equal bytes."""
@@ -141,16 +142,15 @@ class NotifyPayload:
 
 def _check_name(where: str, name: object) -> None:
     if name != "" and not secrets.is_secret_name(name):
-        raise NotifyPayloadError(f"{where}: expected {secrets.NAME_RULE}")
+        raise NotifyPayloadError(f"expected {secrets.NAME_RULE}", where)
 
 
 def _check_keys(where: str, value: Any, kind: type[NotifyPayload | Webhook]) -> None:
     known = kind.__dataclass_fields__
-    place = f"{where}: " if where else ""
     if not isinstance(value, dict):
-        raise NotifyPayloadError(f"{place}expected an object with {', '.join(known)}")
+        raise NotifyPayloadError(f"expected an object with {', '.join(known)}", where)
     for name in value:
         if name not in known:
             raise NotifyPayloadError(
-                f"{place}unknown field {name!r}; valid fields: {', '.join(known)}"
+                f"unknown field {name!r}; valid fields: {', '.join(known)}", where
             )

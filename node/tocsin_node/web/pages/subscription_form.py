@@ -160,11 +160,12 @@ def _take_target(draft: Draft, to: str) -> None:
             payload = NotifyPayload(command=shlex.split(text))
         else:
             payload = NotifyPayload(webhook=_webhook(draft, to, stored.webhook if stored else None))
-    except ValueError as error:
-        path, _, message = str(error).partition(": ")
-        key = path.removeprefix("webhook.").partition(".")[0]
+    except NotifyPayloadError as error:
+        key = error.field.removeprefix("webhook.").partition(".")[0]
         name = "headers" if key.endswith("headers") else key if key == "secret" else to
-        draft.problems.append(Problem(name, message or path))
+        draft.problems.append(Problem(name, error.problem))
+    except ValueError as error:
+        draft.problems.append(Problem(to, str(error)))
     if payload is not None:
         encoded = base64.b64encode(data if payload == stored else payload.to_json_bytes()).decode()
         draft.document |= {"handler": HANDLER, "payload_base64": encoded}
