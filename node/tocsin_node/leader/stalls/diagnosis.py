@@ -129,7 +129,14 @@ class Diagnosis:
             sessions, stall = self._serving(*route[:2]), None
             if sessions is not None and (message := explain.unserved(*route, sessions)):
                 fix = kinds.STUCK_FIX if explain.are_stuck(route[2], sessions) else ""
-                stall = Stall(kinds.NO_WORKER, route[0], message, fix=fix, route=route)
+                stall = Stall(
+                    kinds.NO_WORKER,
+                    route[0],
+                    message,
+                    fix=fix,
+                    route=route,
+                    fixes_subject=bool(fix),
+                )
             self._unserved[route] = stall
         return self._unserved[route]
 
