@@ -52,7 +52,7 @@ def methods(site):
         ('n="0"', '{"n": "0"}', '{"n": 0}', "n is 0"),
         ("error=null", '{"error": null}', "{}", "error is missing"),
         ("errors=[]", '{"errors": []}', '{"errors": [1]}', "errors is [1]"),
-        ("a.1.b=x|é", '{"a": [0, {"b": "é"}]}', '{"a": [0]}', "a.1.b is missing"),
+        ("a.1.b=x|e\u0301", '{"a": [0, {"b": "é"}]}', '{"a": [0]}', "a.1.b is missing"),
         ('/a.b/c~1d="x|y"', '{"a.b": {"c/d": "x|y"}}', '{"a.b": {"c/d": "x"}}', 'is "x"'),
         pytest.param("0=1", "[1]", "[" * 100_000, "not JSON", id="nested"),
         pytest.param("0=1", "[1]", "[1]" + " " * 2**20 + "x", "at most 1 MiB", id="long"),
@@ -70,7 +70,7 @@ def test_one_json_value_is_checked(site, condition, good, bad, remark):
 def test_text_is_found_also_at_the_end_of_a_long_response(site, padding):
     body = b"." * padding + "terminé".encode("latin-1")
     site.default = reply(200, body, Content_Type="text/plain; charset=latin-1")
-    assert call({"url": site.url, "expect_text": "terminé"})["status"] == 200
+    assert call({"url": site.url, "expect_text": "termine\u0301"})["status"] == 200
     assert failure({"url": site.url, "expect_text": "Terminé"}).kind == "response-mismatch"
 
 
@@ -101,6 +101,16 @@ def test_where_the_status_url_is_found(site, first, keys):
     payload = polled(site, DONE, **keys)
     site.answers["/"] = first
     assert call(payload)["url"] == f"{site.url}/op"
+
+
+def test_the_log_has_each_change_with_secrets_masked(site, monkeypatch):
+    lines = []
+    monkeypatch.setattr("tocsin.context.Control.log", lambda _, line: lines.append(line.decode()))
+    payload = polled(site, RUNNING, RUNNING, DONE, secret_headers={"X-Key": "key"})
+    call(payload, secrets=Secrets(values={"key": "busy"}))
+    assert lines == [
+        f'GET {site.url}/status returned 200: state is "{each}"\n' for each in ("***", "done")
+    ]
 
 
 def test_a_status_can_be_the_result(site):

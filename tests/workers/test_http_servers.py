@@ -23,6 +23,7 @@ from tocsin_node.runtime.ports import free_ports
 RUNS = 1_000
 CALLERS = 8
 RELOADS = 3
+LOST = ("bad-response", "connect-failed", "request-timed-out")
 HERE = Path(__file__).parent
 NGINX = """
 daemon off; pid nginx.pid; error_log stderr notice;
@@ -84,7 +85,7 @@ def job(name, port):
         payload=HttpPayload(url=f"http://127.0.0.1:{port}/{name}", method="POST").to_json_bytes(),
         overlap_policy=OverlapPolicy.ALLOW,
         # The cluster's clock stands still, so a run would wait for its retry forever.
-        retry_policy=RetryPolicy(non_retryable_errors=("bad-response", "connect-failed")),
+        retry_policy=RetryPolicy(non_retryable_errors=LOST),
     )
 
 

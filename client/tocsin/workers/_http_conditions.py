@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import unicodedata
 from dataclasses import dataclass
+from typing import TypeVar
 
 LENGTH_MAX = 1024
 MISSING = object()  # the value at a path that a document lacks
 
+_T = TypeVar("_T")
 Path = tuple[str, ...]
 
 
@@ -31,9 +34,15 @@ class Condition:
         found = value_at(document, self.path)
         # In Python, True equals 1.
         return any(
-            found == value and isinstance(found, bool) == isinstance(value, bool)
+            composed(found) == composed(value)
+            and isinstance(found, bool) == isinstance(value, bool)
             for value in self.values
         )
+
+
+def composed(value: _T) -> _T | str:
+    """Gives text one of the two encodings of accents, which look the same in a job file."""
+    return unicodedata.normalize("NFC", value) if isinstance(value, str) else value
 
 
 def parse_path(text: str) -> Path:

@@ -42,7 +42,7 @@ class Tokens:
 
     def entry(self, key: Hashable) -> _Entry:
         with self._lock:
-            found = self._entries[key] = self._entries.pop(key, None) or _Entry()
+            found = self._entries[key] = self._entries.pop(key, _Entry())
             if len(self._entries) > TOKENS_MAX:
                 del self._entries[next(iter(self._entries))]
             return found

@@ -104,6 +104,8 @@ class _Operation:
                 return request, response
         url = self._status_url(request, response)
         poll = self._status_request(url, is_trusted=request.is_trusted)
+        if self._sender.mask(url) != url:
+            self._note("the status URL contains a secret, so a later attempt cannot resume polling")
         self._remember(poll)
         self._wait(retry_after(response))
         return self._poll(poll)

@@ -28,7 +28,7 @@ from tocsin.workers._addresses import (
     matches_host,
     resolved,
 )
-from tocsin.workers._http_conditions import MISSING, decoded
+from tocsin.workers._http_conditions import MISSING, composed, decoded
 from tocsin.workers._http_connections import Connection, IdleConnections
 from tocsin.workers._http_sockets import start_connecting, wait_until_connected
 from tocsin.workers.http_payload import check_url
@@ -95,7 +95,8 @@ class Response:
         return MISSING if self.tail else decoded(self.text().removeprefix("\ufeff"))
 
     def contains(self, text: str) -> bool:
-        return text in self.text() or text in replace(self, body=self.tail).text()
+        parts = self, replace(self, body=self.tail)
+        return any(composed(text) in composed(part.text()) for part in parts)
 
     def text(self) -> str:
         """The body in its declared charset, or else as UTF-8."""
