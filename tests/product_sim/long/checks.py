@@ -60,6 +60,14 @@ class NothingLost(Check):
             is_asked = not run.is_first or run.shown.cancel_requested
             assert is_asked, f"{run} was cancelled with a backfill that it is no part of"
 
+    def evicted(self, run):
+        """history.md: a failed triggered run is kept while the cluster has room."""
+        history, name = self.history, run.life.name
+        if run.state == "FAILED" and str(run.shown.cause) == "TRIGGER" and name in history.jobs:
+            is_old = history.now_ms - run.shown.end_time_ms >= memory.RUNS_MS
+            is_limited = self.sim.jobs[name].keep_runs or self.sim.limits["finished_runs"] < 1_000
+            assert is_old or is_limited, f"{run} can no longer be retried"
+
     def reviewed(self):
         for life in self.history.jobs.values():
             due = self.history.scheduled(life, life.mark_ms, self.history.now_ms - MINUTE_MS)

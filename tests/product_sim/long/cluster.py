@@ -48,7 +48,7 @@ class Cluster(SchedulerSimCluster):
         for node in self.nodes.values():
             if node is not self.leader:
                 node.group.engine.snapshot_index = history.index
-                node.loop.perform(node.group.replica._install, snapshot.restore(data), [])
+                node.loop.perform(node.group.replica.restore(snapshot.loading._split(data)))
 
     def _build(self, node_id):
         node = _Node(self._sim, self.log, node_id)

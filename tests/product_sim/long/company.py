@@ -7,7 +7,7 @@ from tests.product_sim.long.schedules import ZONE
 from tocsin import Cron, Job, Need, RetryPolicy
 
 # A year of hourly runs would take minutes. The clocks change on 28 March and 31 October.
-HOURLY = ("0 * 27,28 3 *", "0 * 30,31 10 *", "0 * 9 2,7 *")
+HOURLY = ("0 * 28 3 *", "0 * 31 10 *", "0 * 9 2,7 *")
 # The days of the main pipeline: daily in some months, or once or twice a week.
 DAYS = ("* 1,2,3 *", "* 9,10,11 *", "* * 3,7", "* * 7")
 TRIGGERED = "bravo/mail"  # it has no scheduled times

@@ -28,6 +28,7 @@ class Time:
     unfinished: list = field(default_factory=list)  # runs
     is_plain: bool = True  # it has had one run, for it alone, which did not fail
     is_covered: bool = False  # a run has had it among other times
+    ran_again: bool = False  # `result` is that of a new run for this time alone
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
@@ -38,7 +39,11 @@ class Time:
 
     @property
     def state(self):
-        return "unfinished" if self.unfinished else self.result
+        """A result of its own stands while the run that merely covers the time is unfinished."""
+        runs = self.unfinished
+        if runs and self.ran_again:
+            runs = [run for run in runs if run.shown.nominal_time_ms in (None, self.ms)]
+        return "unfinished" if runs else self.result
 
     @property
     def is_out_of_date(self):
@@ -110,6 +115,10 @@ class History:
                     yield Time(need.job, ms, "deleted")
                 elif ms > life.create_ms:
                     yield life.times.get(ms) or Time(need.job, ms, "not_due")
+
+    def upstream_uid(self, name):
+        """The log index at which the job that this one needs was last created; 0 without one."""
+        return max((self._lives[need.job].uid for need in self._sim.jobs[name].needs), default=0)
 
     def backup(self):
         return snapshot.snapshot(self.state), pickle.dumps((self.jobs, self.runs, self._lives))
@@ -248,7 +257,7 @@ class History:
             if never_started and (time.end_index if shown.upstream else "~" in shown.name):
                 continue
             time.result, time.input_index = result, run.input_index
-            time.end_index = self.index
+            time.end_index, time.ran_again = self.index, "~" in shown.name
         if result == "succeeded" and shown.origin.rerun in self.repairs:
             self._outdate(run, shown.origin.rerun)
 

@@ -3,7 +3,7 @@
 from tests.product_sim.long.schedules import DAY_MS
 from tocsin_node.core.store import ledger, retention
 
-LEDGER_MS = 30 * DAY_MS
+LEDGER_MS = RUNS_MS = 30 * DAY_MS
 
 
 def may_be_unknown(history, time):
@@ -19,17 +19,20 @@ def is_crowded_out(history, time):
     """history.md: whether later ranges, versions or failures can have filled the job's ledger."""
     life = history.jobs[time.job]
     versions = sum(ms >= time.ms for ms in life.versions.values())
-    unusual = sum(not each.is_plain for each in life.times.values() if each.ms >= time.ms)
+    later = [each for each in life.times.values() if each.ms >= time.ms]
+    unusual = sum(not each.is_plain for each in later)
     return (
         versions > ledger.SPANS_MAX
         or unusual > retention.RESULTS_MAX
         or versions + 2 * unusual >= ledger.RANGES_MAX
+        or unusual + sum(may_be_stale(history, each) for each in later if each.is_plain)
+        > retention.OUT_OF_DATE_MAX
     )
 
 
 def may_be_stale(history, time):
     """Whether an input has changed since the time last ran, or a repair would change one."""
-    return any(
+    return history.upstream_uid(time.job) > time.input_index or any(
         each.state != "succeeded"
         or each.end_index > time.input_index
         or (

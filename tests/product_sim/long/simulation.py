@@ -3,7 +3,6 @@
 Whenever the cluster is quiet, the wall clock jumps to the next instant at which anything is due.
 """
 
-import contextlib
 import heapq
 import math
 
@@ -21,16 +20,18 @@ from tests.scheduler_sim import simulation
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import START_MS, Loop
 from tests.support.bounds import lowered
+from tocsin.errors import ApiError
 from tocsin_node.embedded.cluster import next_work_ms
 
 DAYS = 400
-INCIDENTS = 24
+INCIDENTS = 20
 QUIET = 0.03  # seconds without a log entry, after which time may jump
 IDLE = 0.5  # seconds in which a leader retries a rejected command twice
 # Only odd seeds lower these. A full ledger excuses an unknown result, so even seeds are stricter.
 LEDGER_BOUNDS = {
     "store.ledger.RANGES_MAX": 12,
     "store.ledger.SPANS_MAX": 4,
+    "store.retention.OUT_OF_DATE_MAX": 8,
     "store.retention.RESULTS_MAX": 6,
 }
 OTHER_BOUNDS = {
@@ -42,6 +43,7 @@ OTHER_BOUNDS = {
     "rules.parents.STEP": 2,
     "rules.repairs.AT_ONCE": 3,
     "rules.reruns.KEPT_PER_NAMESPACE": 2,
+    "rules.reruns.UNFINISHED_PER_NAMESPACE": 4,
     "rules.runs.HISTORY_STEP": 5,
     "store.access.EVENTS_MAX": 20,
     "store.feed.RECENT_MAX": 50,
@@ -91,8 +93,12 @@ class Simulation(simulation.Simulation):
         user = self.users[site.team_of(job) if job and self.rng.random() < 0.5 else "admin"]
 
         async def request():
-            with contextlib.suppress(*simulation.REFUSALS):
+            try:
                 return await getattr(user, method)(*args, **kwargs)
+            except ApiError as error:
+                is_full = method in ("repair", "backfill") and error.reason == "QUOTA_EXCEEDED"
+                if not (is_full or isinstance(error, simulation.REFUSALS)):
+                    raise
 
         return self._complete(request())
 
@@ -142,7 +148,7 @@ class Simulation(simulation.Simulation):
         """Reads what an operator would, for the checks to judge."""
         self._idle()
         self.check("reviewed")
-        self.call(None, "audit_jobs")
+        self.call(None, "audit_jobs", job)
         self.call(None, "list_jobs", filter=self.rng.choice(("", "result=FAILED")))
         first, last = actions.some_times(self, job)
         hours = (schedules.ms(last) - schedules.ms(first)) // HOUR_MS

@@ -76,6 +76,7 @@ class Audit(View):
     method = "audit_jobs"
 
     def judge(self, request, audits):
+        assert [audit.name for audit in audits] == [request.parent]
         for audit in audits:
             assert not audit.fault_count, f"{audit.name} has the faults {audit.faults}"
             if not self.sim.jobs[audit.name].schedules:
