@@ -111,7 +111,8 @@ class Runner:
         self._stopped = False
 
     def run(self, stages: list[Stage]) -> None:
-        for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(signal.SIGINT, self._stop)  # If it stayed ignored, stages would ignore it.
+        for number in signal.SIGTERM, signal.SIGHUP:
             if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
                 signal.signal(number, self._stop)
         for stage in stages:
@@ -122,7 +123,7 @@ class Runner:
             print(f"\n>>> {stage.name}: {stage.command}\n>>> log: {stage.log}", flush=True)
             self._running.append(running := Running(stage))
             if self._stopped:  # while it started
-                running.send(signal.SIGTERM)
+                running.send(signal.SIGINT)
             if stage.start == "--background":
                 self._background.append(running)
             else:
@@ -130,10 +131,11 @@ class Runner:
         self._follow_background()
 
     def _stop(self, number: int, frame: object) -> None:
-        """Passes the first signal on, and kills the stages at the second."""
-        for running in self._running:
-            running.send(signal.SIGKILL if self._stopped else number)
-        self._stopped = True
+        """Interrupts the stages, so that tests stop their nodes. A further Ctrl-C kills them."""
+        is_repeated, self._stopped = self._stopped, True
+        if number == signal.SIGINT or not is_repeated:
+            for running in self._running:
+                running.send(signal.SIGKILL if is_repeated else signal.SIGINT)
 
     def _follow_background(self) -> None:
         for running in self._background:

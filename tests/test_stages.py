@@ -81,7 +81,7 @@ def test_a_background_stage_overlaps_until_a_stage_must_run_alone():
 
 def test_output_can_be_followed_and_a_stopped_stage_never_counts_as_passed():
     assert run("--stage", "b", "true")[0] == 0
-    waits = "trap 'exit 0' TERM; echo step$((1 + 1)); sleep 100"
+    waits = "trap 'touch tidied; exit 0' INT; echo step$((1 + 1)); while sleep 0.1; do :; done"
     command, output = [*RUNNER, "--stage", "a", waits, "--stage", "b", "true"], Path("output")
     with output.open("w") as file, subprocess.Popen(command, stdout=file) as runner:
         try:
@@ -91,6 +91,7 @@ def test_output_can_be_followed_and_a_stopped_stage_never_counts_as_passed():
             runner.send_signal(signal.SIGTERM)
         assert runner.wait(PATIENCE_S) == 1
     assert table(output.read_text()) == {"a": "stopped", "b": "not run"}
+    assert Path("tidied").exists()
 
 
 def test_the_summary_has_the_times_of_files_and_a_command_that_repeats_a_failure():
