@@ -22,6 +22,7 @@ pytest.register_assert_rewrite("tests.support")
 LONG_FIRST = (
     "cluster/test_survival",
     "properties/test_histories",
+    "fuzz/",
     "scheduler_sim/",
     "product_sim/",
     "cluster/test_bench",

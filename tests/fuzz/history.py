@@ -24,7 +24,8 @@ PHRASES = (
     "trigger drain edit change_runs lead",
     "trigger drain define retry retry",
     "trigger lead wait wait drain retry",
-    "pause tick tick resume repair lead lead",
+    "skip_times work repair lead lead",
+    "skip_times work backfill lead",
     "tick lead drain repair lead drain repair",
     "tick backfill lead lead lead backfill lead lead",
     "tick lead tick lead tick lead overlap_on_hosts",
@@ -110,7 +111,7 @@ def low_bounds(observer, bounds=BOUNDS):
 def play(history, observer, before_step=lambda number: None):
     """Raises if an entry does, or if the replicas differ."""
     # One low bound can hide another, so some histories leave more room in some of them.
-    roomy = (0, 0, 0.3, 0.7)[history.seed % 4]
+    roomy = (0, 0.3, 0.5, 0.7)[history.seed % 4]
     bounds = {
         name: bound.low * (8 if random.Random(f"{history.seed} {name}").random() < roomy else 1)
         for name, bound in BOUNDS.items()

@@ -5,7 +5,7 @@ from collections import Counter
 from contextlib import nullcontext
 from itertools import chain
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from tests.properties.world import held_in
@@ -16,7 +16,6 @@ from tocsin_node.core.batch import pack
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import Captured, capture, restore_chunks
-from tocsin_node.core.snapshot.loading import decode_section
 from tocsin_node.replica import State, apply_payloads
 from tocsin_node.schedule import keep_rules
 
@@ -75,9 +74,7 @@ class Log:
             pass
         chunks = list(captured.chunks())
         for live, other in zip(chunks, capture(self._restored).chunks(), strict=True):
-            assert live == other, "the replicas differ in {}\n{}\n{}: {}".format(
-                *decode_section(live, {}), *decode_section(other, {})
-            )
+            assert live == other, f"the replicas differ in {_shown(live)}\nand {_shown(other)}"
         self._restored = restore_chunks(chunks)
         if not state.transfers.is_installing:
             rebuilt = _indexes(self._restored)
@@ -85,6 +82,11 @@ class Log:
                 assert live == rebuilt[name], f"index {name} differs\n{live}\n{rebuilt[name]}"
         if state.schema < schemas.STORED_ORDER:
             _copy_order(state, self._restored)
+
+
+def _shown(chunk):
+    section, *rows = msgpack.decode(chunk)
+    return f"{section if isinstance(section, str) else 'the head'}\n{rows}"
 
 
 def _decided(result):

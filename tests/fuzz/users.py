@@ -84,6 +84,18 @@ def resume(s):
             s.apply(c.ResumeJob(s.key(), *seen(job), *plan(job, s.now_ms, s.calendars(job))))
 
 
+def skip_times(s):
+    """Leaves the namespace with nothing to run and much to repair."""
+    names = [f"{s.namespace}/{name}" for name in JOB_NAMES[:JOBS]]
+    for job in filter(None, map(s.state.job, names)):
+        pause(s, job)
+    s.apply(c.CancelRuns(s.key(), tuple(s.state.unfinished()), ""))
+    s.cluster.now_ms += 7 * MINUTE_MS
+    for job in filter(None, map(s.state.job, names)):
+        if job.paused:
+            s.apply(c.ResumeJob(s.key(), *seen(job), *s.settled(job)))
+
+
 def pause_scope(s):
     scope = s.pick((m.ScopeKind.NAMESPACE, s.namespace), (m.ScopeKind.QUEUE, s.pick(*QUEUES)))
     options = s.now_ms + MINUTE_MS, s.chance(0.7), s.pick(m.PauseCause.PERSON, m.PauseCause.RESTORE)
@@ -230,6 +242,7 @@ ACTIONS = {
     delete: 2,
     pause: 2,
     resume: 3,
+    skip_times: 0.5,
     pause_scope: 0.5,
     delete_limits: 0.7,
     trigger: 5,
