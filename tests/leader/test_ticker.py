@@ -186,7 +186,7 @@ async def test_a_job_that_cannot_be_planned_holds_up_nobody(
     planned = planner.due
     broken = {"default/broken"}
 
-    def due(job: Job, now_ms: int, calendars: Any) -> Any:
+    def due(job: Job, now_ms: int, calendars: Any, restored_ms: int) -> Any:
         if job.name in broken:
             raise AssertionError("a bug in planning")
         return planned(job, now_ms)

@@ -16,7 +16,7 @@ def attempts(monkeypatch, expects_errors):
     """Makes planning fail, and lists the times at which it was tried."""
     times = []
 
-    def due(job, now_ms, calendars):
+    def due(job, now_ms, calendars, restored_ms):
         times.append(now_ms)
         raise ValueError("bad rules")
 

@@ -21,7 +21,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, within_namespace
 from tocsin_node.planning.needs import Gap, Judge, Question
-from tocsin_node.planning.waits import Delay, Delays, backfilled_jobs
+from tocsin_node.planning.waits import Delay, Delays, backfilled_jobs, stops_timeouts
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -50,6 +50,8 @@ class Needs(LeaderLoop):
         self._inherited: Iterator[str] | None = None
         self._to_check: dict[str, None] = {}  # runs whose needs must be checked
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
+        # Upstream jobs with a changed run, and whether that run now stops the timeouts below it.
+        self._switched: dict[tuple[str, bool], None] = {}
         # Names of waiting runs, by upstream job and then by what they need from it.
         self._groups: dict[str, dict[_Wait, dict[str, None]]] = {}
         # For each run whose needs are not met: when to check it again, and which needs are unmet.
@@ -77,7 +79,7 @@ class Needs(LeaderLoop):
             if run.template.needs and (run.awaits_needs or run.name in self._parked):
                 self._to_check[run.name] = None
             if run.job in self._groups and (run.template.needs or run.is_rerun):
-                self._changed[run.job] = None  # It may stop or continue the timeouts below it.
+                self._switched[run.job, stops_timeouts(run)] = None
         if self._backfills.keys() != changes.state.wide_active.keys():
             self._follow_backfills(changes.state)
         if groups := self._groups:
@@ -90,7 +92,7 @@ class Needs(LeaderLoop):
             for job in changes.edited:
                 for run in rules.waiting_runs(changes.state, job):
                     self._to_check[run.name] = None
-        if self._to_check or self._changed:
+        if self._to_check or self._changed or self._switched:
             self._wake.set()
 
     def _follow_backfills(self, state: State) -> None:
@@ -146,8 +148,13 @@ class Needs(LeaderLoop):
 
     def _follow_upstream(self, judge: Judge, delays: Delays) -> Iterator[None]:
         changed, self._changed = self._changed, {}
-        for name in filterfalse(self._replica.state.moves.halts, changed):
+        switched, self._switched = self._switched, {}
+        names = changed | {name: None for name, _ in switched}
+        for name in filterfalse(self._replica.state.moves.halts, names):
             for (question, delay), runs in list(self._groups.get(name, {}).items()):
+                if name not in changed and (name, not delay.is_queued) not in switched:
+                    yield
+                    continue
                 answer = judge.answer(question)
                 if not answer.gaps or answer.is_final_failure or delays.of(answer) != delay:
                     self._to_check.update(runs)

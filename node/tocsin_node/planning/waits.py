@@ -24,6 +24,11 @@ class Delay(NamedTuple):
     is_queued: bool = False  # one is being run again, or its own timeout is stopped
 
 
+def stops_timeouts(run: Run) -> bool:
+    """Whether an unfinished run stops the timeouts of the runs that need it."""
+    return bool(run.stage.timeout_stop_time_ms) if run.awaits_needs else run.is_rerun
+
+
 def backfilled_jobs(state: State, change: int) -> list[str]:
     """The jobs for which an active bulk operation creates runs."""
     if change in state.reruns:
@@ -85,9 +90,7 @@ class _Work:
         runs = [run for gap in answer.gaps for run in self._runs(gap)]
         due_ms = max((run.due_time_ms for run in runs if not run.is_rerun), default=0)
         is_queued = (
-            any(
-                run.stage.timeout_stop_time_ms if run.awaits_needs else run.is_rerun for run in runs
-            )
+            any(map(stops_timeouts, runs))
             or any(part.queued(times.after_ms, times.until_ms) for part in self._listed)
             or any(map(self._will_backfill, answer.gaps))
         )
