@@ -79,6 +79,7 @@ async def test_a_failure_is_listed_once_with_what_it_blocks(site):
     (row,) = await problems(site)
     assert row.startswith(f"Failing RuntimeError broken default/ingest default/ingest at {ONE}")
     assert "Blocks default/report" in row
+    assert re.search("default/ingest has 2 failed times, .* Repair Dismiss", row)
     assert "Default/" not in await site.page("/runs/default/report/20250301T020100Z")
 
 

@@ -82,15 +82,21 @@ def unheard(summary: Summary, groups: Sequence[Stalled], reported: Collection[st
     return Unheard(unwatched & failing, others)
 
 
-def undone(summary: Summary, groups: Sequence[Stalled]) -> list[job_pb2.Stall]:
-    """Leaves out the only unrepaired time of a job that is listed as failing."""
+@dataclass(frozen=True, slots=True)
+class Undone:
+    of_failing: dict[str, job_pb2.Stall]  # unrepaired times that are shown with their job's failure
+    others: list[job_pb2.Stall]
+
+
+def undone(summary: Summary, groups: Sequence[Stalled]) -> Undone:
     failing = {_job_of(run) for group in summary.failures for run in group.runs}
-    return [
-        stall
-        for stall in (group.stall for group in groups if group.jobs)
-        if stall.kind == "dropped_runs"
-        or (stall.kind == "unrepaired" and stall.run_count > (stall.subject in failing))
-    ]
+    found = Undone({}, [])
+    for stall in (group.stall for group in groups if group.jobs):
+        if stall.kind == "unrepaired" and stall.subject in failing:
+            found.of_failing[stall.subject] = stall
+        elif stall.kind in ("unrepaired", "dropped_runs"):  # An older leader returns its stalls.
+            found.others.append(stall)
+    return found
 
 
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:
