@@ -123,7 +123,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a passed parent lets other runs overlap the trigger",
-        lease.excluded_by,
+        lease._possible_rivals,
         "own.outdated and state.families.started",
         "False",
         core.test_a_passed_parent_does_not_let_others_overlap_the_trigger,
