@@ -289,3 +289,17 @@ async def test_a_repaired_time_meets_a_need_although_later_failures_fill_the_res
     await p.client.repair("report", day(1), day(1, 3))
     await p.to("05 13:00")
     assert await shown(p, "report", 1) == ["succeeded"]
+
+
+async def test_a_skipped_time_whose_later_success_was_dropped_does_not_run_again(p, monkeypatch):
+    monkeypatch.setattr(retention, "RESULTS_MAX", 1)
+    await p.job("ingest", DAILY, keep_runs=1)
+    await skip(p, ["ingest"], "03 12:00")
+    await p.client.backfill("ingest", day(1), day(2, 1), again=True)
+    await p.to("04 12:00")
+    assert await shown(p, "ingest", 1, 3) == ["unknown", "succeeded", "skipped"]
+    plain = await p.client.backfill("ingest", day(1, 1), validate_only=True)
+    assert plain.total_count == 1
+    assert "no longer known" in plain.notes[0]
+    await repaired(p, "ingest", day(1))
+    assert p.ran == ["ingest 03 01:00"]

@@ -338,6 +338,8 @@ class _Upstream:
         if kept is None:
             return Why.UNKNOWN
         if kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
+            if time_ms <= self._state.retention.of(self._job.name).unknown_ms:
+                return Why.UNKNOWN
             return None if need.ignore_skipped else Why.SKIPPED
         result = self._reader.at(time_ms)
         if result is None:

@@ -211,9 +211,10 @@ class JobStates:
                     self._own.add(like, kept.to_ms, decided)
                 else:
                     calendars = None if kept.reason == EXCLUDED else exclusions[kept.version]
-                    self._own.add(
-                        TimeState(kept.from_ms, _idle(kept)), kept.to_ms, decided, calendars
-                    )
+                    until_ms = -1 if kept.reason == EXCLUDED else min(stored.unknown_ms, kept.to_ms)
+                    self._own.add(TimeState(kept.from_ms, "unknown"), until_ms, decided, calendars)
+                    like = TimeState(max(kept.from_ms, until_ms + 1), _idle(kept))
+                    self._own.add(like, kept.to_ms, decided, calendars)
             if count % TIMES_PER_STEP == 0:
                 yield
         if job.next_time_ms is not None:
@@ -280,7 +281,9 @@ class JobStates:
         if result is not None:
             return TimeState(time_ms, result.name.lower(), covers=covers.get(name, 0))
         if kept is not None and kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
-            return TimeState(time_ms, _idle(kept))
+            is_known = time_ms > state.retention.of(self._job.name).unknown_ms
+            if is_known or kept.reason == EXCLUDED:
+                return TimeState(time_ms, _idle(kept))
         return TimeState(time_ms, "unknown")
 
     def _stands_in(self, time_ms: int, ended: RunState) -> bool:

@@ -12,6 +12,7 @@ _SAME = {
     "missed": "skipped",
     **dict.fromkeys(("retry_wait", "leased", "waiting", "pending"), "unfinished"),
 }
+_LACKING = "failed", "cancelled", "skipped", "rerun", "restarted", "unfinished", "unknown"
 
 
 class View(Check):
@@ -113,12 +114,14 @@ class Plans(View):
                     )
                 what = time or f"{part.job} at {text(ms(problem.time))}"
                 assert is_true, f"{what} is listed as {problem.state}"
+        lacking = {p.job for p in plan.jobs if any(getattr(p, f"{k}_count") for k in _LACKING)}
         for name in filter(request.user.may_use, self._with_below(request.name)):
             for time in self.times(name, *period):
                 is_done = time.state == "succeeded" and not time.is_out_of_date
                 if is_done or memory.may_vanish(history, time):
                     continue
                 assert not plan.complete, f"the repair is complete without {time}"
+                assert name in lacking, f"the repair finds nothing wrong with {time}"
                 is_left = not (plan.run_count or time.unfinished or history.state.wide_active)
                 if is_left and self.sim.jobs[name].schedules:
                     assert self.may_show(time, "unknown"), f"the repair leaves out {time}"

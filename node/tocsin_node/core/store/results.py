@@ -120,6 +120,11 @@ def is_forgotten(state: State, job: Job, time_ms: int) -> bool:
     return job.anchor_time_ms < time_ms <= state.ledger[job.name].floor_ms
 
 
+def backfill_floor_ms(state: State, name: str) -> int:
+    """The time up to which a job's skipped times may have run without leaving a record."""
+    return max(state.ledger[name].floor_ms, state.retention.of(name).unknown_ms)
+
+
 def failed_times(state: State, name: str, *, beyond_ledger: bool = False) -> list[int]:
     """The nominal times of a job whose last run to end failed, oldest first.
 
@@ -279,7 +284,9 @@ def _store(state: State, name: str, time_ms: int, result: RunState) -> None:
         dropped_ms = min(time_ms, stored.oldest_ms())
         run = state.runs.get(f"{name}/{utc_name(dropped_ms)}")
         uncovered = _result(state, state.jobs[name], dropped_ms, run)
-        if uncovered not in (None, stored.get(dropped_ms) or result):
+        kept = state.ledger[name].range_at(dropped_ms)
+        seems_unrun = kept is not None and kept.outcome in (Outcome.SKIPPED, Outcome.MISSED)
+        if seems_unrun or uncovered not in (None, stored.get(dropped_ms) or result):
             state.retention.put(new.unknown_up_to(dropped_ms))
 
 

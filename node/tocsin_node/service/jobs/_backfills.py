@@ -20,6 +20,7 @@ from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.store.results import backfill_floor_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import downstream, graph
 from tocsin_node.planning.backfill import candidates
@@ -87,7 +88,7 @@ class Backfills(ServiceBase):
         notes = list(self._left_out(job, from_ms, to_ms, again=request.again))
         to_ms = job.mark_time_ms if to_ms is None else min(to_ms, job.mark_time_ms)
         if not request.again:
-            from_ms = max(from_ms, self._replica.state.ledger[name].floor_ms + 1)
+            from_ms = max(from_ms, backfill_floor_ms(self._replica.state, name) + 1)
         again = request.request_id if request.again else ""
         order = Order(name, from_ms, to_ms, at_once, again)
         times, plan = await self._times(order), downstream.Plan()
@@ -149,7 +150,7 @@ class Backfills(ServiceBase):
             after_ms, until_ms = max(after_ms, from_ms - 1), min(until_ms, to_ms)
             return after_ms < until_ms and bool(graph.times(state, job, after_ms, until_ms, 1))
 
-        floor_ms = state.ledger[job.name].floor_ms
+        floor_ms = backfill_floor_ms(state, job.name)
         if not again and has_times(0, min(floor_ms, job.anchor_time_ms)):
             yield (
                 f"times before the job was created, at {time_text(job.create_time_ms)}, are left "
@@ -187,7 +188,7 @@ class Backfills(ServiceBase):
                 return begin  # the job was deleted meanwhile, so the command will be refused
             # The ledger may have dropped its oldest times since the request was checked. Start
             # after the oldest time that it describes now.
-            floor_ms = self._replica.state.ledger[begin.name].floor_ms
+            floor_ms = backfill_floor_ms(self._replica.state, begin.name)
             return (
                 begin if begin.again else replace(begin, from_ms=max(begin.from_ms, floor_ms + 1))
             )
