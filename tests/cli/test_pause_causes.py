@@ -29,9 +29,9 @@ OLDER_NOTES = {
 }
 
 
-async def pruned(team):
+async def pruned(team, code=0):
     """The jobs that a prune leaves, apart from the one in its file."""
-    team.tocsin(f"job apply {PRUNE} --yes", OTHER)
+    team.tocsin(f"job apply {PRUNE} --yes", OTHER, code)
     return {job.name.removeprefix("default/") async for job in team.client.list_jobs()} - {"other"}
 
 
@@ -130,7 +130,7 @@ async def test_a_prune_stops_a_busy_job_and_a_later_one_deletes_it(team):
     await team.cluster.advance(3)
     assert "would pause" in team.tocsin(f"job apply {PRUNE} --dry-run", OTHER).stdout
     for _ in range(2):
-        _, row = json.loads(team.tocsin(f"job apply {PRUNE} --yes -o json", OTHER).stdout)
+        _, row = json.loads(team.tocsin(f"job apply {PRUNE} --yes -o json", OTHER, 1).stdout)
         assert (row["deleted"], row["paused"]) == (False, True)
     await team.run("other")
     await team.cluster.advance(10)
@@ -145,7 +145,7 @@ async def test_a_prune_stops_a_busy_job_and_a_later_one_deletes_it(team):
 async def test_a_pruned_job_that_is_defined_again_resumes(team, edit, is_taken_over):
     team.tocsin("job apply -f -", BUSY)
     await team.cluster.advance(3)
-    assert await pruned(team) == {"busy"}
+    assert await pruned(team, 1) == {"busy"}
     if is_taken_over:
         assert (await team.client.pause_job("busy")).pause_note == ""
     else:

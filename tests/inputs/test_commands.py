@@ -111,7 +111,7 @@ def test_prune_keeps_jobs_when_in_doubt(run, client):
     run(f"{prune} d", {"d/a.yaml": jobs("a/new"), "d/sub/b.yaml": jobs("a/old")}, 2)
     assert names(client) == ["a/old"]
     client.trigger("a/old")
-    assert "paused" in run(f"{prune} d/a.yaml").stdout
+    assert "JOB_HAS_ACTIVE_RUNS" in run(f"{prune} d/a.yaml", code=1).stdout
     assert client.get_job("a/old").active_run_count == 1
     assert names(client) == ["a/new", "a/old"]
 

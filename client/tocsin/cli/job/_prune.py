@@ -112,7 +112,7 @@ def remove_all(
 ) -> tuple[list[JobResult], dict[str, str]]:
     """Removes each job that has not changed since the plan.
 
-    Returns the results, and "delete" or "pause" by the name of each job that was not refused.
+    Returns the results, and "delete" or "pause" by the name of each job that was changed.
     """
     results, verbs = [], {}
     progress = Progress("pruned", len(obsolete))
@@ -121,15 +121,18 @@ def remove_all(
         try:
             remains = job.active_run_count if dry_run else remove(client, job, PauseCause.PRUNE)
             verbs[job.name] = "pause" if remains else "delete"
-            if remains:
-                _output.note(
-                    f"warning: {job.name} has unfinished runs; a prune deletes it once they have "
-                    f"ended, or run: tocsin job delete {job.name} --cancel-running"
+            if remains and not dry_run:
+                # Scripts rely on exit code 0 to mean that the job is gone.
+                reason = "JOB_HAS_ACTIVE_RUNS"
+                message = (
+                    "it has unfinished runs, so it is paused; prune again once they have ended, "
+                    f"or run: tocsin job delete {job.name} --cancel-running"
                 )
         except NotFound:
             verbs[job.name] = "delete"  # Someone else deleted it.
         except (Conflict, FailedPrecondition, NotAllowed) as error:
             reason, message = error.reason or "REFUSED", str(error)
+        if reason:
             _output.note(f"error: {job.name} was not deleted: {message}")
         results.append(
             JobResult(
