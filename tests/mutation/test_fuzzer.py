@@ -1,0 +1,55 @@
+"""Entries that raise and replicas that diverge, which the fuzzer of the state machine must find."""
+
+import pytest
+
+from tests.fuzz import interruptions
+from tests.fuzz.log import Observer
+from tests.fuzz.search import Search
+from tests.mutation.mutant import Mutation, assert_caught
+from tocsin_node.core import machine
+from tocsin_node.core.rules import backfill, parents
+
+
+def search():
+    found = Search(0)
+    for number in range(1_000):
+        print("history", number)
+        found.play_next()
+
+
+def interrupt_repairs():
+    for case in interruptions.cases([7], ["repair"]):
+        if case.interruption.startswith("delete:"):
+            interruptions.play(case, Observer())
+
+
+CRASHES = [
+    Mutation(
+        "the end of a repair looks up a run that it has removed",
+        backfill._cancel_runs,
+        "state.runs.get(name)",
+        "state.runs[name]",
+        interrupt_repairs,
+    ),
+    Mutation(
+        "a cancelled parent looks up a child that is not stored",
+        parents._cancel_step,
+        "state.runs.get(",
+        "state.runs.__getitem__(",
+    ),
+]
+DIVERGENCE = Mutation(
+    "a restore ends leases in the order of an index",
+    machine._begin_incarnation,
+    "sorted(state.leases)",
+    "state.leases",
+)
+
+
+@pytest.mark.parametrize("mutation", CRASHES, ids=lambda each: each.name)
+def test_the_crash_is_found(mutation, caplog):
+    assert_caught(mutation, caplog, default=search, failures=KeyError)
+
+
+def test_the_divergence_is_found(caplog):
+    assert_caught(DIVERGENCE, caplog, default=search)
