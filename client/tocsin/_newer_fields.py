@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from tocsin.v1 import job_pb2
 
 _INPUT = ("params", "args", "env")
+_KEY = ("key", "keep_existing")
 # By the schema that they need, and then by message.
 FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     6: {
@@ -51,6 +52,9 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "PauseQueueRequest": ("silent",),
     },
     8: {
+        "TriggerJobRequest": _KEY,
+        "TriggerJobLaterRequest": _KEY,
+        "TriggerJobsRequest.Trigger": (*_KEY, "due_time", "delay", "only"),
         "UpdateJobRequest": ("keep_paused_times",),
         "ApplyJobsRequest": ("keep_paused_times",),
     },

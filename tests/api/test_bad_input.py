@@ -392,6 +392,7 @@ async def test_what_is_refused_at_once_does_not_enter_the_log(
         ("PauseJob", {"name": "a/job"}),
         ("MoveRuns", {"name": "a/job"}),
         ("DismissFailures", {"name": "a/job"}),
+        ("CancelByKey", {"name": "a/job", "keys": ["order-7"]}),
         ("CancelRuns", {"names": ["a/job/manual-a"]}),
     ],
 )

@@ -164,6 +164,7 @@ BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
+CancelKey, another key             | = | = | = | = | = | = | = | =
 DismissFailures                    | = | = | = | = | = | = | = | =
 BeginRepair, of no time            | = | = | = | = | = | = | = | =
 RepairTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
@@ -578,6 +579,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
     "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
+    "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
     "DismissFailures": lambda m: c.DismissFailures(m.request(), NAME, None, None),
     "BeginRepair, of no time": lambda m: c.BeginRepair(
         m.request(), T0, T0, m.state.index, (RerunJob(NAME, m.state.jobs[NAME].uid, b""),)

@@ -117,6 +117,7 @@ def _trigger(s, job):
         parts = spec.fan_out.names or [str(index) for index in range(spec.fan_out.count)]
         only = tuple(sorted(s.some(parts or s.state.roster.by_queue.get(spec.queue, ()), 2)))
     payload = s.maybe(0.4, s.pick(*PAYLOADS), None)
+    key = s.maybe(0.5 * (s.state.schema >= c.CancelKey.schema), s.pick("k", "k", "l"), "")
     return c.TriggerJob(
         s.key(),
         job.name,
@@ -126,7 +127,21 @@ def _trigger(s, job):
         version=job.version if spec.params or only else 0,
         default_args=s.maybe(0.5 * bool(payload), ("a",), ()),
         only=only,
+        key=key,
+        keep_existing=bool(key) and s.chance(0.2),
     )
+
+
+def cancel_key(s):
+    """Sometimes first gives the key a second unfinished run, and repeats the command."""
+    names = s.some((name for name, run in s.state.runs.items() if run.origin.key), 1)
+    for run in [s.state.runs[name] for name in names]:
+        if (job := s.state.job(run.job)) and s.chance(0.5):
+            s.apply(c.CancelRuns(s.key(), (run.name,), ""), c.RetryRuns(s.key(), (run.name,)))
+            s.apply(replace(_trigger(s, job), key=run.origin.key))
+        command = c.CancelKey(s.key(), run.job, run.origin.key, "")
+        for _ in range(s.pick(1, 2)):
+            s.apply(command)
 
 
 def reschedule(s):
@@ -247,6 +262,7 @@ ACTIONS = {
     delete_limits: 0.7,
     trigger: 5,
     reschedule: 0.5,
+    cancel_key: 0.5,
     change_runs: 3,
     sweep: 1,
     repeat: 1,

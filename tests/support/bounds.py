@@ -75,6 +75,7 @@ BOUNDS = {
     "rules.holds.HELD_MAX": Bound(2),
     "rules.hosts.ROSTER_MAX": Bound(7),
     "rules.jobs.DELETED_RUNS_MAX": Bound(2),
+    "rules.keyed.CANCELLED_MAX": Bound(1),
     "rules.lease.ATTEMPTS_KEPT": Bound(2),
     "rules.lease.REFUSED_KEPT": Bound(1),
     "rules.lease.RELEASES_MAX": Bound(1),

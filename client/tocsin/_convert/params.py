@@ -11,6 +11,8 @@ from tocsin.params import Param, ParamType, text_of, today_zone, whole
 from tocsin.v1 import job_pb2
 
 DEFAULT_ARGS_MAX = 256  # names in one trigger
+KEY_CHARS_MAX = 256
+KEYS_MAX = 1_000  # keys in one request to cancel
 
 
 def to_param(param: Param) -> job_pb2.Param:
@@ -73,6 +75,40 @@ def put_input(
         trigger.args = _values.encode_arguments(args).decode()
     if env:
         trigger.env.update(env)
+
+
+def put_key(
+    trigger: job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger,
+    key: str | None,
+    keep_existing: bool,
+) -> None:
+    if key is not None:
+        trigger.key, trigger.keep_existing = to_key(key), keep_existing
+    elif keep_existing:
+        raise ValueError("keep_existing needs a key")
+
+
+def to_key(key: object) -> str:
+    """Checks a trigger's key. An empty one is refused, as nothing could cancel its run by it."""
+    if not isinstance(key, str):
+        raise TypeError(f"key: got {type(key).__name__}, expected text such as 'order-7'")
+    if not 1 <= len(key) <= KEY_CHARS_MAX:
+        raise ValueError(f"key: got {len(key)} characters, allowed: 1 to {KEY_CHARS_MAX}")
+    try:
+        key.encode()
+    except UnicodeError:
+        raise ValueError("key: the value is not Unicode text") from None
+    return key
+
+
+def key_term(key: str) -> str:
+    """The term of a filter that selects the runs of a key."""
+    return 'key="{}"'.format(key.replace('"', '""'))
+
+
+def repeats_key(keys: Iterable[str | None]) -> bool:
+    given = list(filter(None, keys))
+    return len(set(given)) < len(given)
 
 
 def to_only(only: Iterable[str | int]) -> list[str]:

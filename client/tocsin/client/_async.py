@@ -18,6 +18,7 @@ from tocsin.client._cluster import ClusterCalls
 from tocsin.client._fences import FenceCalls
 from tocsin.client._graph import GraphCalls
 from tocsin.client._jobs import JobCalls
+from tocsin.client._keys import KeyCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._repairs import RepairCalls
@@ -37,6 +38,7 @@ class AsyncClient(
     JobCalls,
     RepairCalls,
     RunCalls,
+    KeyCalls,
     LogCalls,
     CalendarCalls,
     QueueCalls,
@@ -75,7 +77,8 @@ class AsyncClient(
             endpoints if isinstance(endpoints, Router) else Router(resolve(endpoints, credentials))
         )
         self.timeout = timeout
-        self._triggers = Triggers(self._pool)
+        self._triggers = Triggers(self._pool, self._has_schema)
+        self._schema_probes = {}
         self._by_column = False  # whether the last known leader accepts jobs by column
 
     async def __aenter__(self) -> Self:

@@ -12,17 +12,18 @@ from typing import Any, Unpack
 
 from tocsin import _convert
 from tocsin._convert.common import to_enum
-from tocsin._convert.params import default_args, put_input, to_only
+from tocsin._convert.params import default_args, put_input, put_key, to_only
 from tocsin._items import items
+from tocsin._newer_fields import newest_field
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._handlers import JobFields, job_of, with_overlap_for_needs
-from tocsin.client._later import pause_end, trigger_later
+from tocsin.client._later import later_request, pause_end
 from tocsin.client._runs import RunCalls
-from tocsin.client._trigger_stream import Triggers
-from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
+from tocsin.client._trigger_stream import TIMERS_SCHEMA, Triggers
+from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, is_timer, trigger_all
 from tocsin.errors import Conflict, InvalidArgument, SyncError
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import (
@@ -429,6 +430,8 @@ class JobCalls(RunCalls):
         args: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
         only: Iterable[str | int] | None = None,
+        key: str | None = None,
+        keep_existing: bool = False,
     ) -> AsyncTriggeredRun:
         """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
@@ -449,6 +452,11 @@ class JobCalls(RunCalls):
             env: Variables to add to those of a job that runs a command.
             only: Run only these parts or hosts, at most 100. Such a partial run starts no `after`
                 job, and does not count as a success of the job. Needs release 0.4.0 on every node.
+            key: Your name for this timer: any text of 1 to 256 characters. If the key has a run
+                that was never assigned and never ended, that run gets this call's time and input
+                and the job's current definition. It is returned with `replaced` set. Needs
+                release 0.5.0 on every node.
+            keep_existing: Return such a run unchanged instead, with `kept` set.
 
         Raises:
             NotFound: The job does not exist.
@@ -469,8 +477,8 @@ class JobCalls(RunCalls):
                 with the error's `request_id`.
             ConfigError: The process was forked after its parent had made a call.
             TypeError: An argument has the wrong type, such as a `payload` that is not bytes.
-            ValueError: `at` has no time zone, `delay` is not a duration, both are given, or `only`
-                is empty.
+            ValueError: `at` has no time zone, `delay` is not a duration, both are given, `only`
+                is empty, or `key` is empty or too long.
 
         Example:
             >>> run = client.trigger("report", payload=Job.json(region="eu"), request_id="order-7")
@@ -493,11 +501,13 @@ class JobCalls(RunCalls):
             put_input(request, params, args, env)
         if only is not None:
             request.only.extend(to_only(only))
-        await self._require_fields(request)
-        if at is None and delay is None:
-            run = await self._triggers.trigger(request, within=self.timeout)
-        else:
-            run = await trigger_later(self._pool, request, at, delay, within=self.timeout)
+        put_key(request, key, keep_existing)
+        timed = request if at is None and delay is None else later_request(request, at, delay)
+        if (field := newest_field(request, self._schema)) and not await self._has_schema(
+            field.schema
+        ):
+            await self._require_fields(request)
+        run = await self._triggers.trigger(timed, within=self.timeout)
         if not request_id:
             run.repeated = False  # Only this call's own retry can have repeated a random ID.
         return AsyncTriggeredRun._read(run, self)
@@ -508,7 +518,8 @@ class JobCalls(RunCalls):
         """Creates many runs, in batches. The client's timeout applies to each batch.
 
         Args:
-            triggers: Job names, or `Trigger` values to give payloads.
+            triggers: Job names, or `Trigger` values to give input, a time or a key. Triggers with
+                the same job and key take effect in order.
             request_id: Each trigger uses this ID with its number appended, so a repeated call must
                 have the same triggers in the same order. 1 to 56 characters.
 
@@ -528,14 +539,18 @@ class JobCalls(RunCalls):
             ['JOB_NOT_FOUND']
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
-        if any(each.params or each.args or each.env for each in wanted):
-            # Before the first batch, so that a refusal creates no run.
+        own_ids = {request_id_or_new(each.request_id) for each in wanted if each.request_id}
+        # Check before the first batch, so that a refusal creates no run.
+        if any(map(is_timer, wanted)):
+            await self._require_schema(TIMERS_SCHEMA, "the time, key or only of a batched trigger")
+        elif any(each.params or each.args or each.env for each in wanted):
             await self._require_schema(6, "the params, args or env of a trigger")
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
             done = await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
-            for result in () if request_id else done.results:
-                if result.run.repeated:  # by this call's own retry
+            for at, result in enumerate(() if request_id else done.results):
+                # Only this call's own retry can have repeated a random ID.
+                if result.run.repeated and batch.triggers[at].request_id not in own_ids:
                     result.run.repeated = False
             return done
 

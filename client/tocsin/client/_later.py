@@ -20,30 +20,20 @@ if TYPE_CHECKING:
 _MILLISECOND = timedelta(milliseconds=1)
 
 
-async def trigger_later(
-    pool: Router, trigger: job_pb2.TriggerJobRequest, at: object, delay: object, *, within: float
-) -> run_pb2.Run:
-    """See `AsyncClient.trigger`."""
-    request = later_request(trigger, at, delay)
-    with _needing_release("0.3.0", "trigger a run for later", request.request_id):
-        response = await pool.call(lambda s: s.jobs.TriggerJobLater, request, within=within)
-    return response.run
-
-
 async def reschedule(
     pool: Router, request: run_pb2.RescheduleRunRequest, at: object, delay: object, *, within: float
 ) -> run_pb2.Run:
     """See `AsyncClient.reschedule_run`."""
     if at is None and delay is None:
         raise ValueError("give at or delay; delay=0 starts the run now")
-    _put_due(request, at, delay)
-    with _needing_release("0.4.0", "reschedule a run", request.request_id):
+    put_due(request, at, delay)
+    with needing_release("0.4.0", "reschedule a run", request.request_id):
         response = await pool.call(lambda s: s.runs.RescheduleRun, request, within=within)
     return response.run
 
 
 @contextlib.contextmanager
-def _needing_release(release: str, action: str, request_id: str) -> Iterator[None]:
+def needing_release(release: str, action: str, request_id: str) -> Iterator[None]:
     """Reports a node that lacks the method as SCHEMA_TOO_OLD."""
     try:
         yield
@@ -66,12 +56,14 @@ def later_request(
     request = job_pb2.TriggerJobLaterRequest(
         **{field.name: value for field, value in trigger.ListFields()}
     )
-    _put_due(request, at, delay)
+    put_due(request, at, delay)
     return request
 
 
-def _put_due(
-    request: job_pb2.TriggerJobLaterRequest | run_pb2.RescheduleRunRequest,
+def put_due(
+    request: job_pb2.TriggerJobsRequest.Trigger
+    | job_pb2.TriggerJobLaterRequest
+    | run_pb2.RescheduleRunRequest,
     at: object,
     delay: object,
 ) -> None:

@@ -350,7 +350,7 @@ class RunCalls(ServiceCalls):
         """Retries every failed or cancelled run that matches a filter, and returns the counts.
 
         The arguments are those of `cancel_matching` and `retry_runs`. Runs that missed their start
-        deadline are not retried.
+        deadline are not retried, nor are those that a newer run of their key has superseded.
 
         Example:
             >>> client.retry_matching("state=FAILED", validate_only=True).matched_count
@@ -379,6 +379,7 @@ async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | No
             changed_count=response.changed_count,
             matched_jobs={each.job: each.run_count for each in response.matched_jobs},
             dropped_count=getattr(response, "dropped_count", 0),
+            superseded_count=getattr(response, "superseded_count", 0),
         )
         if not response.in_progress:
             return change

@@ -195,6 +195,8 @@ class Client:
 
     # Runs
     get_run = _blocking(AsyncClient.get_run)
+    get_by_key = _blocking(AsyncClient.get_by_key)
+    cancel_by_key = _blocking(AsyncClient.cancel_by_key)
     list_runs = _blocking(AsyncClient.list_runs)
     watch_runs = _blocking(AsyncClient.watch_runs)
     export_runs = _blocking(AsyncClient.export_runs)

@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from tocsin._transport import retry
 from tocsin._transport.channel import StreamBroken
 from tocsin._transport.retry import Failure, Retry
+from tocsin.client._later import needing_release
 from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
@@ -27,34 +28,47 @@ SHARE_MIN = 100
 MESSAGE_BYTES = 1024 * 1024  # approximate maximum size of one message
 UNANSWERED_MAX = 4  # maximum messages in flight
 LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
+TIMERS_SCHEMA = 8  # an older leader would ignore the time, key or `only` of a batched trigger
 
 # The outcome of a trigger: its run, its failure, or None if it needs a single call.
 Outcome = run_pb2.Run | Failure | None
-_Pending = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
+Request = job_pb2.TriggerJobRequest | job_pb2.TriggerJobLaterRequest
+_Pending = tuple[Request, "asyncio.Future[Outcome]"]
 
 
 class Triggers:
     """Sends a lone trigger as a single call, and concurrent ones on the stream."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, has_schema: Callable[[int], Awaitable[bool]]) -> None:
+        self._has_schema = has_schema
         self._router = router
         self._in_flight = 0
         self._batchers: dict[Pool, _Batcher] = {}
         self._is_supported = True  # False once a node turns out not to support the stream
 
-    async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
+    async def trigger(self, request: Request, *, within: float) -> run_pb2.Run:
         """Triggers a job and returns its run. Raises the errors of `Router.call`."""
         since = time.monotonic()
         outcome: Outcome = None
         self._in_flight += 1
         try:
-            if self._in_flight > 1 and self._may_stream(request):
+            if self._in_flight > 1 and await self._may_stream(request):
                 await self._router.locate(request, within)
                 pool = self._router.for_request(request)
                 batcher = self._batcher_for(pool, asyncio.get_running_loop())
                 outcome = await batcher.ask(request, within - (time.monotonic() - since))
             if isinstance(outcome, run_pb2.Run):
                 return outcome
+            if isinstance(request, job_pb2.TriggerJobLaterRequest):
+                with needing_release("0.3.0", "trigger a run for later", request.request_id):
+                    later = await self._router.call(
+                        lambda s: s.jobs.TriggerJobLater,
+                        request,
+                        within=within,
+                        since=since,
+                        failed=outcome,
+                    )
+                return later.run
             response = await self._router.call(
                 lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=outcome
             )
@@ -69,12 +83,13 @@ class Triggers:
             if batcher.loop is asyncio.get_running_loop():
                 await batcher.close()
 
-    def _may_stream(self, request: job_pb2.TriggerJobRequest) -> bool:
+    async def _may_stream(self, request: Request) -> bool:
         """A repeated request ID needs a single call, which carries its first send time."""
+        is_newer = isinstance(request, job_pb2.TriggerJobLaterRequest) or request.only
         return (
             self._is_supported
-            and len(request.payload_override) <= LARGE_BYTES
-            and not (request.params or request.args or request.env or request.only)
+            and request.ByteSize() <= LARGE_BYTES
+            and (not is_newer or await self._has_schema(TIMERS_SCHEMA))
             and self._router.caller.begins(request.request_id)
         )
 
@@ -107,7 +122,7 @@ class _Batcher:
         self._retry = Retry()
         self._task = loop.create_task(self._run())
 
-    async def ask(self, request: job_pb2.TriggerJobRequest, within: float) -> Outcome:
+    async def ask(self, request: Request, within: float) -> Outcome:
         answer: asyncio.Future[Outcome] = self.loop.create_future()
         self._queue.append((request, answer))
         self._wake.set()
@@ -202,15 +217,8 @@ class _Batcher:
             request, answer = self._queue.popleft()
             if answer.done():
                 continue  # its caller has given up
-            payload = request.payload_override if request.HasField("payload_override") else None
-            added = message.triggers.add(
-                name=request.name, payload_override=payload, request_id=request.request_id
-            )
-            if request.traceparent:
-                added.traceparent, added.tracestate = request.traceparent, request.tracestate
-            if payload and request.default_args:
-                added.default_args.extend(request.default_args)
-            size_bytes += len(payload or b"")
+            # A batched trigger has the fields of both single calls, under the same numbers.
+            size_bytes += message.triggers.add().MergeFromString(request.SerializeToString())
             asked.append((request, answer))
         if not asked:
             return None
@@ -237,8 +245,9 @@ class _Batcher:
                     if retry.is_leaderless(refused):
                         elsewhere = refused
                         self._queue.append(asked)
-                    elif refused.code == "INVALID_ARGUMENT":
-                        # This error names a place in the batch. A single call gets a clear one.
+                    elif refused.code == "INVALID_ARGUMENT" or refused.reason.startswith("SCHEMA_"):
+                        # The first error names a place in the batch, and a single call gets a clear
+                        # one. It may also need an older schema than this shard refused.
                         _settle(asked[1], None)
                     else:
                         _settle(asked[1], refused)

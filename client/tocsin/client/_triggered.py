@@ -12,9 +12,10 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from tocsin import _convert
-from tocsin._convert.params import default_args, put_input
+from tocsin._convert.params import default_args, put_input, put_key, repeats_key, to_only
 from tocsin._tracing import propagation
 from tocsin.client import _waiting
+from tocsin.client._later import put_due
 from tocsin.errors import ApiError
 from tocsin.types import ItemResult, Run, Trigger
 from tocsin.v1 import job_pb2, run_pb2
@@ -164,7 +165,8 @@ async def trigger_all(
     answers: list[job_pb2.TriggerJobsResponse | None] = []
     batches = list(_batches(triggers, request_id))
     open_: list[ApiError] = []
-    turns = asyncio.Semaphore(BATCHES_MAX)
+    # Concurrent batches can overtake each other, but the last setting of a key must win.
+    turns = asyncio.Semaphore(1 if repeats_key(each.key for each in triggers) else BATCHES_MAX)
 
     async def work(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse | None:
         async with turns:
@@ -182,7 +184,8 @@ async def trigger_all(
             if result.HasField("run"):
                 made.append(AsyncTriggeredRun._read(result.run, client))
             else:
-                refused.append(_convert.from_item_status(each.name, result.status))
+                item = _convert.from_item_status(each.name, result.status)
+                refused.append(dataclasses.replace(item, key=each.key))
     if open_:
         error = open_[0]
         error.request_id = request_id
@@ -200,9 +203,8 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
     for number, each in enumerate(triggers):
         payload = None if each.payload is None else _convert.to_payload(each.payload)
         own_bytes, given = len(payload or b""), None
-        if each.params or each.args or each.env:
-            given = job_pb2.TriggerJobsRequest.Trigger()
-            put_input(given, each.params, each.args, each.env)
+        if each.params or each.args or each.env or is_timer(each):
+            given = _options(each)
             own_bytes += given.ByteSize()
         if batch.triggers and (
             len(batch.triggers) >= BATCH_TRIGGERS or size_bytes + own_bytes > BATCH_BYTES
@@ -210,7 +212,9 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
             yield batch
             batch, size_bytes = job_pb2.TriggerJobsRequest(request_id=request_id), 0
         added = batch.triggers.add(
-            name=each.job, payload_override=payload, request_id=f"{request_id}-{number}"
+            name=each.job,
+            payload_override=payload,
+            request_id=each.request_id or f"{request_id}-{number}",
         )
         if names := default_args(payload):
             added.default_args.extend(names)
@@ -221,3 +225,20 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
         size_bytes += own_bytes
     if batch.triggers:
         yield batch
+
+
+def is_timer(trigger: Trigger) -> bool:
+    """Whether a trigger has an option that a batch can carry only from `TIMERS_SCHEMA`."""
+    options = trigger.at, trigger.delay, trigger.key, trigger.only
+    return options != (None, None, None, None) or trigger.keep_existing
+
+
+def _options(trigger: Trigger) -> job_pb2.TriggerJobsRequest.Trigger:
+    message = job_pb2.TriggerJobsRequest.Trigger()
+    put_input(message, trigger.params, trigger.args, trigger.env)
+    put_key(message, trigger.key, trigger.keep_existing)
+    if trigger.at is not None or trigger.delay is not None:
+        put_due(message, trigger.at, trigger.delay)
+    if trigger.only is not None:
+        message.only.extend(to_only(trigger.only))
+    return message

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin._needs import JobTimes
@@ -18,11 +18,13 @@ class ItemResult:
         name: The item's name.
         reason: Why it was rejected, as in `ApiError`. Empty on success.
         message: A description of the error.
+        key: For a trigger, its key.
     """
 
     name: str
     reason: str
     message: str
+    key: str = field(default="", repr=False)
 
     @property
     def ok(self) -> bool:
@@ -50,7 +52,8 @@ class Trigger:
     Attributes:
         job: The job's name.
         payload: Replaces the job's payload for this run.
-        params, args, env: As in `Client.trigger`.
+        params, args, env, at, delay, key, keep_existing, only: As in `Client.trigger`.
+        request_id: As in `Client.trigger`. Default: the call's ID and this trigger's number.
     """
 
     job: str
@@ -58,6 +61,12 @@ class Trigger:
     params: Mapping[str, Any] | None = None
     args: Mapping[str, Any] | None = None
     env: Mapping[str, str] | None = None
+    at: datetime | None = None
+    delay: timedelta | str | float | None = None
+    key: str | None = None
+    keep_existing: bool = False
+    only: Sequence[str | int] | None = None
+    request_id: str | None = None
 
 
 @dataclass(frozen=True)
@@ -114,9 +123,12 @@ class WideChange:
             matches, most first.
         dropped_count: For a retry, the failed triggered runs that are no longer kept, over the jobs
             that the filter can match. See `Job.dropped_run_count`.
+        superseded_count: For a retry, the runs that were skipped because their keys have newer
+            runs. They are not in `matched_count`.
     """
 
     matched_count: int
     changed_count: int
     matched_jobs: Mapping[str, int] = field(default_factory=dict)
     dropped_count: int = 0
+    superseded_count: int = 0

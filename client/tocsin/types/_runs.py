@@ -181,6 +181,10 @@ class Run:
         erased: It is older than `limits.run_retention`, so its input and output were erased.
         repeated: A trigger found that its `request_id` had already created this run, and changed
             nothing. Check `state`, because the run may have ended.
+        key: The key that its trigger gave. Empty for a viewer.
+        superseded: A later trigger with the same key has created another run.
+        replaced: A trigger found this waiting run under its key, and replaced its time and input.
+        kept: A trigger with `keep_existing` found this waiting run, and left it unchanged.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -239,6 +243,10 @@ class Run:
     deferred: bool = field(default=False, compare=False)
     erased: bool = False
     repeated: bool = field(default=False, compare=False)
+    key: str = ""
+    superseded: bool = field(default=False, compare=False)
+    replaced: bool = field(default=False, compare=False)
+    kept: bool = field(default=False, compare=False)
 
     @property
     def job(self) -> str:

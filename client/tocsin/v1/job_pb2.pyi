@@ -2000,6 +2000,8 @@ class TriggerJobRequest(_message.Message):
     ENV_FIELD_NUMBER: _builtins.int
     DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
     ONLY_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -2016,6 +2018,13 @@ class TriggerJobRequest(_message.Message):
     """A JSON object whose members replace those of the payload, and keep the others. Needs the editor
     role, and a job whose payload is the arguments of a handler.
     """
+    key: _builtins.str
+    """The application's name for this timer: any text of 1 to 256 characters. If the job has a run
+    with this key that was never assigned and never ended, that run gets this trigger's time and
+    input and the job's current definition, and keeps its name. Needs command schema 8.
+    """
+    keep_existing: _builtins.bool
+    """Return such a run unchanged, instead of replacing it. Needs `key`. Default: false."""
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Values for the job's parameters, as text. With the defaults, at most 16 KiB as JSON."""
@@ -2049,13 +2058,20 @@ class TriggerJobRequest(_message.Message):
         env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         default_args: _abc.Iterable[_builtins.str] | None = ...,
         only: _abc.Iterable[_builtins.str] | None = ...,
+        key: _builtins.str | None = ...,
+        keep_existing: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__payload_override) -> _WhichOneofReturnType__payload_override | None: ...
 
 Global___TriggerJobRequest: _TypeAlias = TriggerJobRequest  # noqa: Y015
@@ -2138,6 +2154,8 @@ class TriggerJobLaterRequest(_message.Message):
     ENV_FIELD_NUMBER: _builtins.int
     DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
     ONLY_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -2150,6 +2168,10 @@ class TriggerJobLaterRequest(_message.Message):
     """Accompanies `traceparent`, as in `TriggerJobRequest`."""
     args: _builtins.str
     """Arguments to merge into the payload, as in `TriggerJobRequest`."""
+    key: _builtins.str
+    """The timer to set or replace, as in `TriggerJobRequest`."""
+    keep_existing: _builtins.bool
+    """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -2189,15 +2211,21 @@ class TriggerJobLaterRequest(_message.Message):
         env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         default_args: _abc.Iterable[_builtins.str] | None = ...,
         only: _abc.Iterable[_builtins.str] | None = ...,
+        key: _builtins.str | None = ...,
+        keep_existing: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
     _WhichOneofReturnType_when: _TypeAlias = _typing.Literal["due_time", "delay"]  # noqa: Y015
     _WhichOneofArgType_when: _TypeAlias = _typing.Literal["when", b"when"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__payload_override) -> _WhichOneofReturnType__payload_override | None: ...
     @_typing.overload
@@ -2998,6 +3026,112 @@ class ApplyJobsResponse(_message.Message):
 Global___ApplyJobsResponse: _TypeAlias = ApplyJobsResponse  # noqa: Y015
 
 @_typing.final
+class GetByKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    key: _builtins.str
+    """Required. The key that a trigger gave."""
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        key: _builtins.str = ...,
+        stale_ok: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "name", b"name", "stale_ok", b"stale_ok"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetByKeyRequest: _TypeAlias = GetByKeyRequest  # noqa: Y015
+
+@_typing.final
+class GetByKeyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def run(self) -> _run_pb2.Run:
+        """The current state of the run."""
+
+    def __init__(
+        self,
+        *,
+        run: _run_pb2.Run | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetByKeyResponse: _TypeAlias = GetByKeyResponse  # noqa: Y015
+
+@_typing.final
+class CancelByKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    request_id: _builtins.str
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID gives the same answer, and leaves alone the timers that were set since.
+    """
+    reason: _builtins.str
+    """A reason to show with the runs. At most 256 characters."""
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """1 to 1,000 keys. A key without an unfinished run is not an error."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "name", b"name", "reason", b"reason", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelByKeyRequest: _TypeAlias = CancelByKeyRequest  # noqa: Y015
+
+@_typing.final
+class CancelByKeyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
+    cancelled_count: _builtins.int
+    """The number of runs that were cancelled, or whose workers were asked to stop them."""
+    def __init__(
+        self,
+        *,
+        cancelled_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelByKeyResponse: _TypeAlias = CancelByKeyResponse  # noqa: Y015
+
+@_typing.final
 class TriggerJobsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3054,6 +3188,11 @@ class TriggerJobsRequest(_message.Message):
         ARGS_FIELD_NUMBER: _builtins.int
         ENV_FIELD_NUMBER: _builtins.int
         DEFAULT_ARGS_FIELD_NUMBER: _builtins.int
+        DUE_TIME_FIELD_NUMBER: _builtins.int
+        DELAY_FIELD_NUMBER: _builtins.int
+        ONLY_FIELD_NUMBER: _builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        KEEP_EXISTING_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -3068,6 +3207,10 @@ class TriggerJobsRequest(_message.Message):
         """Accompanies `traceparent`, as in `TriggerJobRequest`."""
         args: _builtins.str
         """Arguments to merge into the payload, as in `TriggerJobRequest`."""
+        key: _builtins.str
+        """The timer to set or replace, as in `TriggerJobRequest`."""
+        keep_existing: _builtins.bool
+        """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -3079,6 +3222,18 @@ class TriggerJobsRequest(_message.Message):
         @_builtins.property
         def default_args(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
             """The job's arguments in `payload_override`, as in `TriggerJobRequest`."""
+
+        @_builtins.property
+        def due_time(self) -> _timestamp_pb2.Timestamp:
+            """As in `TriggerJobLaterRequest`."""
+
+        @_builtins.property
+        def delay(self) -> _duration_pb2.Duration:
+            """As in `TriggerJobLaterRequest`."""
+
+        @_builtins.property
+        def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """The parts or hosts to run, as in `TriggerJobRequest`. Needs command schema 8."""
 
         def __init__(
             self,
@@ -3092,14 +3247,28 @@ class TriggerJobsRequest(_message.Message):
             args: _builtins.str = ...,
             env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
             default_args: _abc.Iterable[_builtins.str] | None = ...,
+            due_time: _timestamp_pb2.Timestamp | None = ...,
+            delay: _duration_pb2.Duration | None = ...,
+            only: _abc.Iterable[_builtins.str] | None = ...,
+            key: _builtins.str | None = ...,
+            keep_existing: _builtins.bool = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+        _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
         _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
         _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
+        _WhichOneofReturnType_when: _TypeAlias = _typing.Literal["due_time", "delay"]  # noqa: Y015
+        _WhichOneofArgType_when: _TypeAlias = _typing.Literal["when", b"when"]  # noqa: Y015
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+        @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__payload_override) -> _WhichOneofReturnType__payload_override | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType_when) -> _WhichOneofReturnType_when | None: ...
 
     TRIGGERS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int

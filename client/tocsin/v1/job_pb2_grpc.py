@@ -81,6 +81,16 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.FromString,
                 _registered_method=True)
+        self.GetByKey = channel.unary_unary(
+                '/tocsin.v1.JobService/GetByKey',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.GetByKeyRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.GetByKeyResponse.FromString,
+                _registered_method=True)
+        self.CancelByKey = channel.unary_unary(
+                '/tocsin.v1.JobService/CancelByKey',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.CancelByKeyRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.CancelByKeyResponse.FromString,
+                _registered_method=True)
         self.TriggerJobs = channel.unary_unary(
                 '/tocsin.v1.JobService/TriggerJobs',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobsRequest.SerializeToString,
@@ -227,8 +237,24 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetByKey(self, request, context):
+        """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
+        if there was none, or it is no longer kept. Needs the operator role.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelByKey(self, request, context):
+        """Cancels all unfinished runs of some keys of a job. Needs command schema 8.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def TriggerJobs(self, request, context):
-        """Triggers many runs. A rejected trigger does not affect the others.
+        """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
+        and key take effect in order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -382,6 +408,16 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.TriggerJobLater,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.SerializeToString,
+            ),
+            'GetByKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetByKey,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.GetByKeyRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.GetByKeyResponse.SerializeToString,
+            ),
+            'CancelByKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelByKey,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.CancelByKeyRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.CancelByKeyResponse.SerializeToString,
             ),
             'TriggerJobs': grpc.unary_unary_rpc_method_handler(
                     servicer.TriggerJobs,
@@ -699,6 +735,60 @@ class JobService(object):
             '/tocsin.v1.JobService/TriggerJobLater',
             tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetByKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/GetByKey',
+            tocsin_dot_v1_dot_job__pb2.GetByKeyRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.GetByKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelByKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/CancelByKey',
+            tocsin_dot_v1_dot_job__pb2.CancelByKeyRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.CancelByKeyResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -65,8 +65,16 @@ class JobServiceStub:
     """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
     other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
     """
+    GetByKey: _grpc.UnaryUnaryMultiCallable[_job_pb2.GetByKeyRequest, _job_pb2.GetByKeyResponse]
+    """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
+    if there was none, or it is no longer kept. Needs the operator role.
+    """
+    CancelByKey: _grpc.UnaryUnaryMultiCallable[_job_pb2.CancelByKeyRequest, _job_pb2.CancelByKeyResponse]
+    """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
     TriggerJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]
-    """Triggers many runs. A rejected trigger does not affect the others."""
+    """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
+    and key take effect in order.
+    """
     StreamTriggers: _grpc.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]
     """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
     serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
@@ -148,8 +156,16 @@ class JobServiceAsyncStub(JobServiceStub):
     """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
     other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
     """
+    GetByKey: _aio.UnaryUnaryMultiCallable[_job_pb2.GetByKeyRequest, _job_pb2.GetByKeyResponse]  # type: ignore[assignment]
+    """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
+    if there was none, or it is no longer kept. Needs the operator role.
+    """
+    CancelByKey: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelByKeyRequest, _job_pb2.CancelByKeyResponse]  # type: ignore[assignment]
+    """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
     TriggerJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]  # type: ignore[assignment]
-    """Triggers many runs. A rejected trigger does not affect the others."""
+    """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
+    and key take effect in order.
+    """
     StreamTriggers: _aio.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]  # type: ignore[assignment]
     """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
     serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
@@ -284,12 +300,32 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def GetByKey(
+        self,
+        request: _job_pb2.GetByKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.GetByKeyResponse, _abc.Awaitable[_job_pb2.GetByKeyResponse]]:
+        """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
+        if there was none, or it is no longer kept. Needs the operator role.
+        """
+
+    @_abc_1.abstractmethod
+    def CancelByKey(
+        self,
+        request: _job_pb2.CancelByKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.CancelByKeyResponse, _abc.Awaitable[_job_pb2.CancelByKeyResponse]]:
+        """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
+
+    @_abc_1.abstractmethod
     def TriggerJobs(
         self,
         request: _job_pb2.TriggerJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.TriggerJobsResponse, _abc.Awaitable[_job_pb2.TriggerJobsResponse]]:
-        """Triggers many runs. A rejected trigger does not affect the others."""
+        """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
+        and key take effect in order.
+        """
 
     @_abc_1.abstractmethod
     def StreamTriggers(

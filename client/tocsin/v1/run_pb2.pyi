@@ -474,6 +474,10 @@ class Run(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     ERASED_FIELD_NUMBER: _builtins.int
     REPEATED_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    SUPERSEDED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -553,6 +557,14 @@ class Run(_message.Message):
     """Only triggers set it. An earlier request with the same ID created this run, which may have ended
     since, and this request changed nothing.
     """
+    key: _builtins.str
+    """The key that its trigger gave. Empty for a caller who is only a viewer."""
+    superseded: _builtins.bool
+    """A later trigger with the same key has created another run. A retry by filter skips this one."""
+    replaced: _builtins.bool
+    """Only triggers set it. The key had this waiting run, and the request replaced its time and input."""
+    kept: _builtins.bool
+    """Only triggers set it. The key had this waiting run, and `keep_existing` left it unchanged."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -664,10 +676,14 @@ class Run(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         erased: _builtins.bool = ...,
         repeated: _builtins.bool = ...,
+        key: _builtins.str = ...,
+        superseded: _builtins.bool = ...,
+        replaced: _builtins.bool = ...,
+        kept: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1001,7 +1017,7 @@ class ListRunsRequest(_message.Message):
     `queue=default`, `handler=shell`, `job=report` (the namespace is optional) or `label.team=pay`
     (a label of the job version that the run executes). Compare the times `created`, `due`,
     `nominal` and `ended` with `<`, `<=`, `>` or `>=`, as in `created>=2026-11-29T07:00:00Z` or
-    `ended>2026-11-29`.
+    `ended>2026-11-29`. `key=order-7` matches a trigger's key, and needs the operator role.
     """
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
@@ -1307,6 +1323,7 @@ class RetryRunsResponse(_message.Message):
     MATCHED_JOBS_FIELD_NUMBER: _builtins.int
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
     DROPPED_COUNT_FIELD_NUMBER: _builtins.int
+    SUPERSEDED_COUNT_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
@@ -1316,6 +1333,10 @@ class RetryRunsResponse(_message.Message):
     dropped_count: _builtins.int
     """For a filter, the sum of `Job.dropped_run_count` over the jobs that it can match. Those runs are
     gone, so they were not retried.
+    """
+    superseded_count: _builtins.int
+    """For a filter, the matching runs that were skipped because they are `superseded`. They are not in
+    `matched_count`. Set once `in_progress` is false.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
@@ -1339,10 +1360,11 @@ class RetryRunsResponse(_message.Message):
         matched_jobs: _abc.Iterable[Global___MatchedJob] | None = ...,
         downstream: _abc.Iterable[Global___ItemResult] | None = ...,
         dropped_count: _builtins.int = ...,
+        superseded_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "superseded_count", b"superseded_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

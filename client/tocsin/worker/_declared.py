@@ -8,14 +8,14 @@ import functools
 import inspect
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
-from tocsin._convert.params import CallPayload
+from tocsin._convert.params import CallPayload, to_key
 from tocsin._signature import Parameters
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
@@ -23,7 +23,7 @@ from tocsin.client._later import later_request
 from tocsin.client._triggered import TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, text_of, today_zone
-from tocsin.types import Run
+from tocsin.types import Run, Trigger
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempt import ARGUMENTS_INVALID
 
@@ -76,6 +76,21 @@ class JobFunction(Protocol[_P, _R_co]):
     async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
         """Like `trigger`, without blocking the event loop."""
 
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
+        """Returns what `trigger` would send, for `Client.trigger_many`."""
+
+    def get(self, key: str, /) -> Run:
+        """Returns the newest run of a key, like `Client.get_by_key`."""
+
+    async def get_async(self, key: str, /) -> Run:
+        """Like `get`, without blocking the event loop."""
+
+    def cancel(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        """Cancels a key's unfinished runs and returns how many, like `Client.cancel_by_key`."""
+
+    async def cancel_async(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        """Like `cancel`, without blocking the event loop."""
+
     def reschedule(self, run: str, /, **when: Any) -> Run:
         """Calls `Client.reschedule_run`. `run` is a run's name, or its trigger's request ID."""
 
@@ -92,6 +107,7 @@ class JobFunction(Protocol[_P, _R_co]):
 
 
 _METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
+_TIMER_METHODS = ("prepare", "get", "get_async", "cancel", "cancel_async")
 _CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).trigger(...)"}
 
 
@@ -127,6 +143,10 @@ class Triggering:
         )
         for attribute in ("name", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
+        for attribute in _TIMER_METHODS:
+            # Another decorator may have given the function an attribute with such a common name.
+            if not hasattr(original, attribute) or hasattr(original, "_tocsin_triggering"):
+                setattr(made, attribute, getattr(self, attribute))
         for attribute, call in _CELERY_METHODS.items():
             # Make Celery's methods raise an error that names the Tocsin equivalent, unless the
             # function really is a Celery task and has them.
@@ -201,6 +221,29 @@ class Triggering:
             return await self.client.reschedule_run(self._run_name(run), **when)
         return await asyncio.to_thread(self.reschedule, run, **when)
 
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
+        return Trigger(self.name, **self._request(args, kwargs))
+
+    def get(self, key: str, /) -> Run:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs get_async")
+        return (self.client or self.default_client()).get_by_key(self.name, key)
+
+    async def get_async(self, key: str, /) -> Run:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.get_by_key(self.name, key)
+        return await asyncio.to_thread(self.get, key)
+
+    def cancel(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs cancel_async")
+        return (self.client or self.default_client()).cancel_by_key(self.name, keys, **options)
+
+    async def cancel_async(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.cancel_by_key(self.name, keys, **options)
+        return await asyncio.to_thread(self.cancel, keys, **options)
+
     def _run_name(self, run: str) -> str:
         if not isinstance(run, str):
             raise TypeError(f"expected a run's name or request ID, got {type(run).__name__}")
@@ -220,6 +263,8 @@ class Triggering:
         # Validate the options here, because the caller may defer `trigger` until its database
         # transaction has committed, when an error would come too late.
         request_id_or_new(options.get("request_id"))
+        if options.get("key") is not None:
+            to_key(options["key"])
         at, delay = options.get("at"), options.get("delay")
         if at is not None or delay is not None:
             later_request(job_pb2.TriggerJobRequest(), at, delay)
@@ -299,6 +344,8 @@ def _beyond_limits(request: Mapping[str, Any]) -> str:
     """Returns why every cluster, however configured, would refuse this trigger. Empty if none."""
     if not _REQUEST_ID.fullmatch(request_id_or_new(request.get("request_id"))):
         return "request_id must have 1 to 64 characters from A-Z a-z 0-9 _ -"
+    if request.get("keep_existing") and request.get("key") is None:
+        return "keep_existing needs a key"
     at, delay = request.get("at"), request.get("delay")
     if delay is not None:
         wait = later_request(job_pb2.TriggerJobRequest(), None, delay).delay.ToTimedelta()

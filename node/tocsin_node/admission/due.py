@@ -9,19 +9,25 @@ from tocsin_node.core.model import DAY_MS, utc_text
 
 AHEAD_MS_MAX = 366 * DAY_MS
 
-_Request = job_pb2.TriggerJobLaterRequest | run_pb2.RescheduleRunRequest
+_Request = (
+    job_pb2.TriggerJobLaterRequest
+    | job_pb2.TriggerJobsRequest.Trigger
+    | run_pb2.RescheduleRunRequest
+)
 
 
-def when(request: _Request, faults: Violations, *, now_ms: int) -> tuple[int, int]:
+def when(request: _Request, faults: Violations, *, now_ms: int, field: str = "") -> tuple[int, int]:
     """A command's `delay_ms` and `at_time_ms`, which are the same in a repeated request."""
     if request.HasField("delay"):
-        return duration_ms(request.delay, "delay", faults, least=0, most=AHEAD_MS_MAX), 0
+        return duration_ms(request.delay, f"{field}delay", faults, least=0, most=AHEAD_MS_MAX), 0
     if not request.HasField("due_time"):
         faults.add("due_time", "set due_time or delay")
         return 0, 0
-    at_ms = time_ms(request.due_time, "due_time", faults)
-    at_ms += request.due_time.nanos % 1_000_000 > 0  # round up, so that it is never early
+    at_ms = time_ms(due_time := request.due_time, f"{field}due_time", faults)
+    at_ms += due_time.nanos % 1_000_000 > 0  # round up, so that it is never early
     if at_ms > (last_ms := now_ms + AHEAD_MS_MAX):
         most = f"{AHEAD_MS_MAX // DAY_MS} days"
-        faults.add("due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}")
+        faults.add(
+            f"{field}due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}"
+        )
     return 0, at_ms

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from tocsin._convert.params import KEY_CHARS_MAX
 from tocsin_node.admission.errors import (
     Violations,
 )
@@ -142,6 +143,12 @@ def note(text: str, field: str, faults: Violations) -> str:
     return text
 
 
+def trigger_key(text: str, field: str, faults: Violations) -> str:
+    if not 1 <= len(text) <= KEY_CHARS_MAX:
+        faults.add(field, f"got {len(text)} characters, allowed: 1 to {KEY_CHARS_MAX}")
+    return text
+
+
 def etag(value: int, field: str, faults: Violations) -> int:
     if value < 0:
         faults.expected(field, value, "0, or the etag from an earlier read")
@@ -166,6 +173,9 @@ def payload(data: bytes, field: str, faults: Violations, *, bytes_max: int) -> b
 def duration_ms(value: Duration, field: str, faults: Violations, *, least: int, most: int) -> int:
     """Validates a duration and returns its milliseconds, or `least` if it is invalid."""
     seconds, nanos = value.seconds, value.nanos
+    length_ms = seconds * SECOND_MS + nanos // 1_000_000
+    if not nanos and least <= length_ms <= most:
+        return length_ms  # The usual case need not format the bounds.
     bounds = f"{duration_text(least)} to {duration_text(most)}"
     if abs(seconds) > DURATION_S_MAX:
         faults.add(field, f"got {seconds}s, allowed: {bounds}")
@@ -176,7 +186,6 @@ def duration_ms(value: Duration, field: str, faults: Violations, *, least: int, 
     if nanos % 1_000_000:
         faults.add(field, f"got a fractional part of {nanos} ns, allowed: whole milliseconds")
         return least
-    length_ms = seconds * SECOND_MS + nanos // 1_000_000
     if not least <= length_ms <= most:
         faults.add(field, f"got {duration_text(length_ms)}, allowed: {bounds}")
         return least

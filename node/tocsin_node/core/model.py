@@ -644,6 +644,14 @@ class Extra(enum.IntEnum):
     AGED_INPUT = 3  # its own input was erased too, so it cannot be retried
 
 
+class KeyState(enum.IntEnum):
+    """A keyed run's place among the runs of its job and key; see rules/keyed.py."""
+
+    NEWEST = 0
+    RETRIED = 1  # it is the newest, but it has ended before, so it cannot be replaced
+    SUPERSEDED = 2  # a later trigger created another run, which may have been evicted since
+
+
 class Origin(Record, frozen=True):
     """Why a run exists, and for which times. Similar runs of one entry share this object."""
 
@@ -671,6 +679,8 @@ class Origin(Record, frozen=True):
     # The digest of the trigger's request, if the run's input or due time can differ from what the
     # request said. It identifies a repeat after the request id is forgotten.
     digest: Annotated[bytes, Since(8)] = b""
+    key: Annotated[str, Since(8)] = ""  # the application's key for a triggered run; not for a child
+    key_state: Annotated[KeyState, Since(8)] = KeyState.NEWEST
 
     @property
     def input_bytes(self) -> int:
@@ -685,6 +695,10 @@ class Origin(Record, frozen=True):
             return self.inherited
         first_ms, last_ms = self.covers_from_ms or time_ms, self.covers_to_ms or time_ms
         return Period(time_ms, first_ms, last_ms, self.covers_count)
+
+    @property
+    def is_superseded(self) -> bool:
+        return self.key_state is KeyState.SUPERSEDED
 
     @property
     def is_deferred(self) -> bool:

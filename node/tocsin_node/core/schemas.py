@@ -119,6 +119,8 @@ LAST_RESULTS = 8
 EXTRA_RUNS = 8
 # A triggered run did not store the digest of its request.
 TRIGGER_DIGESTS = 8
+# A trigger had no key, and one in a batch had neither a time nor a choice of parts.
+TIMERS = 8
 
 # The result of a run that `after` started was lost with the run.
 AFTER_RESULTS = 8

@@ -302,12 +302,10 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
     )
     if stored.state is not RunState.SUCCEEDED and (job := state.job(stored.job)) is not None:
         proto.outdated = job.version != stored.version and not same_execution(spec, job.spec)
-    put_time(proto.start_deadline_time, rules.deadline_ms(state, stored))
     put_period(proto, stored.origin.period)
-    put_time(proto.due_time, stored.due_time_ms)
-    put_time(proto.create_time, stored.create_time_ms)
-    if spec.params:
-        proto.params.update({name: text_of(value) for name, value in values_of(stored).items()})
+    put_input(proto, state, stored)
+    if stored.origin.key_state:
+        proto.superseded = stored.origin.is_superseded
     if stored.event is not None:
         event(proto.event, stored.event)
     if stored.state is RunState.RETRY_WAIT:
@@ -321,6 +319,18 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
     if spec.fan_out is not None:
         _family(proto, state, stored, spec.fan_out)
     return proto
+
+
+def put_input(proto: run_pb2.Run, state: State, stored: Run) -> None:
+    """Sets the times, key and parameters, in which the runs of one batch of triggers can differ."""
+    origin, spec = stored.origin, stored.template
+    put_time(proto.due_time, origin.due_time_ms)
+    put_time(proto.create_time, origin.create_time_ms)
+    proto.key = origin.key
+    if spec.start_deadline_ms is not None:
+        put_time(proto.start_deadline_time, rules.deadline_ms(state, stored))
+    if spec.params:
+        proto.params.update({name: text_of(value) for name, value in values_of(stored).items()})
 
 
 def _family(proto: run_pb2.Run, state: State, stored: Run, fan_out: FanOut) -> None:

@@ -81,7 +81,7 @@ JobTest = Callable[[Job, State], bool]
 QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
-    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, text=, "
+    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, key=, text=, "
     "delivery=true or false, parent=, part=, host=, child=true, false or any, "
     "and created, due, nominal or ended with <, <=, > or >= and a time such as "
     "2026-11-29T07:00:00Z"
@@ -101,6 +101,7 @@ class RunFilter:
     parent: str = ""  # a run's name; if set, only the children of that run match
     reads_params: bool = False
     general_tests: tuple[RunTest, ...] = ()  # those that need only a run's job, cause and state
+    key: str = ""  # if set, only runs with this key of a trigger match
 
     def may_match_dropped(self, job: Job) -> bool:
         """Whether a failed triggered run of a job could have matched before it was dropped."""
@@ -150,7 +151,7 @@ def run_filter(
     """
     tests, words, with_children, parent = [], set(), False, ""
     terms = _terms(text, faults, RUN_TERMS)
-    general = []
+    general, key = [], ""
     for term in terms:
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
             with_children = True
@@ -160,6 +161,9 @@ def run_filter(
             parent = run_name(term.value, "filter", Violations())
         if term.key == "text" and term.operator == "=" and term.value:
             words.add(term.value.casefold())
+        elif term.key == "key" and term.operator == "=" and term.value:
+            key = term.value.replace('""', '"')
+            tests.append(_key_test(key, operates))
         elif term.key == PARAM:
             tests.append(_param_test(term, operates))
         elif (test := _run_test(term, faults)) is not None:
@@ -169,11 +173,13 @@ def run_filter(
     if words:
         tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
     reads_params = any(each.key == PARAM for each in terms)
-    return RunFilter(tuple(tests), with_children, parent, reads_params, tuple(general))
+    return RunFilter(tuple(tests), with_children, parent, reads_params, tuple(general), key=key)
 
 
 def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
     """Returns the names of a job's runs, oldest first, then of its child runs if `wanted` asks."""
+    if wanted.key:
+        return state.keyed.names(job, wanted.key)
     own = state.run_indexes.get(job)
     if own is None:
         return []
@@ -238,6 +244,10 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.handler == value
     _unknown(str(term), RUN_TERMS, faults)
     return None
+
+
+def _key_test(key: str, operates: Callable[[str], bool]) -> RunTest:
+    return lambda run, spec: run.origin.key == key and operates(run.job)
 
 
 def _param_test(term: _Term, operates: Callable[[str], bool]) -> RunTest:

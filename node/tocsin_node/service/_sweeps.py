@@ -177,10 +177,21 @@ class Sweeps:
         while part := list(islice(names, CHECK_EVERY)):
             for name in part:
                 run = state.runs.get(name)
-                if run is not None and self._is_wanted(run, sweep, index):
+                if run is None or (sweep.retry and run.origin.is_superseded):
+                    continue
+                if self._is_wanted(run, sweep, index):
                     found.append(name)
             await pace.pause_if_expired()
         return found
+
+    async def superseded_count(self, sweep: SweepRequest) -> int:
+        """How many runs a retry skips because their keys have newer runs."""
+        state, count = self._replica.state, 0
+        names = list(chain.from_iterable(state.keyed.superseded.values()))
+        async for part in self._slices.begin().parts(names):
+            runs = filter(None, map(state.runs.get, part))
+            count += sum(self._is_wanted(run, sweep, state.index + 1) for run in runs)
+        return count
 
     async def dropped_count(self, sweep: SweepRequest) -> int:
         """How many runs that a retry could have matched are no longer kept."""

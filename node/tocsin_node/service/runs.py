@@ -127,7 +127,7 @@ class RunService(ServiceBase):
         if run is None:
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
         sees = context.caller.sees
-        response = run_pb2.GetRunResponse(run=self._shown(run, sees))
+        response = run_pb2.GetRunResponse(run=self.shown(run, sees))
         blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
         if blockage is not None and blockage.is_named:
             response.run.blocked_by = blockage.run
@@ -164,7 +164,7 @@ class RunService(ServiceBase):
                 await pace.pause_if_expired()
             run = state.runs.get(name)
             if run is not None and _is_wanted(state, run, parent, wanted):
-                proto = self._shown(run)
+                proto = self.shown(run)
                 if not page.takes(proto.ByteSize()):
                     assert last is not None, "the first run always fits"
                     position = (last.create_time_ms, last.name)
@@ -266,6 +266,8 @@ class RunService(ServiceBase):
         )
         response = run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
         response.dropped_count = await self._sweeps.dropped_count(sweep)
+        if not response.in_progress:
+            response.superseded_count = await self._sweeps.superseded_count(sweep)
         return response
 
     async def RescheduleRun(  # noqa: N802
@@ -284,7 +286,7 @@ class RunService(ServiceBase):
             raise RequestError(
                 "RUN_NOT_FOUND", f"run {name} is no longer kept", detail={"run": name}
             )
-        return run_pb2.RescheduleRunResponse(run=self._shown(run))
+        return run_pb2.RescheduleRunResponse(run=self.shown(run))
 
     async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> int:
         """Checks the request id of a call that cancels or retries by filter.
@@ -478,7 +480,7 @@ class RunService(ServiceBase):
             "in_progress": not swept.done,
         }
 
-    def _shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
+    def shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
         """Converts a run, adding why it waits and its progress, which only the leader knows."""
         waits_for = self._dispatcher.explain(run, sees) if run.state in _WAITING else ""
         progress = 0.0
@@ -595,7 +597,7 @@ class RunService(ServiceBase):
                 await pace.pause_if_expired()
             run = state.runs.get(name)
             if run is not None and _is_wanted(state, run, watch.parent, watch.filter):
-                proto = self._shown(run)
+                proto = self.shown(run)
                 if not page.takes(proto.ByteSize()):
                     # The frame is full. It reports the revision before this run's, because a watch
                     # that resumes from it must still get this run.
@@ -676,16 +678,16 @@ def _filter(
 ) -> RunFilter:
     """Parses the filter of a list, export or watch.
 
-    Only operators may see parameters. A `param.` term raises PERMISSION_DENIED if the caller is not
-    an operator for any of the requested runs.
+    Only operators may see parameters and keys. A term about one raises PERMISSION_DENIED if the
+    caller is not an operator for any of the requested runs.
     """
 
     def operates(job: str) -> bool:
         return context.caller.operates(job)  # The caller's roles can change during a watch.
 
     wanted = run_filter(text, faults, is_export=is_export, operates=operates)
-    if wanted.reads_params and not faults.found:
-        caller, purpose = context.caller, "to filter by a parameter"
+    if (wanted.reads_params or wanted.key) and not faults.found:
+        caller, purpose = context.caller, f"to filter by a {'key' if wanted.key else 'parameter'}"
         namespace = namespace_of(parent.job) if parent.job else parent.namespace
         if namespace or not caller.scopes[Role.OPERATOR]:
             caller.require(Role.OPERATOR, namespace or ALL, purpose)
@@ -703,6 +705,8 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
     """
     if wanted.parent:
         return state.families.children.get(wanted.parent, ())
+    if wanted.key and parent.job:
+        return state.keyed.names(parent.job, wanted.key)
     own = state.run_indexes.get(parent.job)
     if not parent.job or (wanted.with_children and own is not None and own.children is not None):
         return None  # Only `state.runs` has a job's runs and their children in one order.

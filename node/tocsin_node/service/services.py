@@ -46,6 +46,7 @@ class Services:
             group.zones,
             queue,
             self.stalls,
+            show_run=self.runs.shown,
             proposer=dispatcher,
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,

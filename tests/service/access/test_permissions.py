@@ -25,7 +25,7 @@ ALLOWED = {
             GetJobGrid GetDurations""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun
-            DismissFailures
+            DismissFailures GetByKey CancelByKey
             RepairJob""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",

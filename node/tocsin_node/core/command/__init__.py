@@ -60,6 +60,7 @@ from tocsin_node.core.command.cluster import (
 from tocsin_node.core.command.jobs import (
     ApplyJobs,
     CancelDeleted,
+    CancelKey,
     CreateJob,
     CreateJobs,
     DeleteJob,
@@ -152,6 +153,7 @@ AnyCommand = (
     | RetryRuns
     | MoveRuns
     | RescheduleRun
+    | CancelKey
     | DismissFailures
     | AdvanceParent
     | EndChildren

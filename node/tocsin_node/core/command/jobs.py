@@ -96,6 +96,19 @@ class TriggerJob(Command, frozen=True, tag=7):
     # The names of the arguments in `payload` that come from the job, and not from the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
     only: Annotated[tuple[str, ...], Since(7)] = ()  # if set, run only these parts or hosts
+    key: Annotated[str, Since(8)] = ""  # see rules/keyed.py
+    keep_existing: Annotated[bool, Since(8)] = False  # leave the key's replaceable run unchanged
+
+
+class CancelKey(Command, frozen=True, tag=211):
+    """Cancels the unfinished runs of a job and key. If there are many, it must be repeated."""
+
+    schema: ClassVar[int] = 8
+
+    request: RequestKey
+    name: str
+    key: str
+    reason: str
 
 
 class Fire(Command, frozen=True, tag=8):

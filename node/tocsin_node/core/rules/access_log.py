@@ -63,7 +63,10 @@ def apply_as(
 def _targets(state: State, command: commands.Command, value: Any) -> Iterable[str]:
     """Names what an applied command changed. Never includes a payload."""
     if isinstance(command, commands.TriggerJob):
-        return [value.name]
+        is_kept = command.keep_existing and not value.name.endswith(f"/manual-{command.request.id}")
+        return [] if is_kept else [value.name]
+    if isinstance(command, commands.CancelKey):
+        return list(value.names)
     if isinstance(command, commands.ApplyAccess):
         return list(value)
     if isinstance(command, commands.CreateJobs) and isinstance(value, str):

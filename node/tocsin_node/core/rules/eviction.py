@@ -16,7 +16,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Extra, Run, RunProgress, RunState
+from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (
     count_dropped,
@@ -136,7 +136,10 @@ def _outlives_age_limit(state: State, run: Run) -> bool:
 def _erase(state: State, run: Run) -> None:
     """Keeps a run without its data, because operators rely on the age limit to delete that."""
     origin = run.origin
-    has_input = origin.payload is not None or bool(origin.params)
+    has_input = origin.payload is not None or bool(origin.params or origin.key)
+    if origin.key:
+        state.keyed.remove(run)
+        origin = replace(origin, key="", key_state=KeyState.NEWEST)
     if has_input:
         origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"")
         if is_undone(run):

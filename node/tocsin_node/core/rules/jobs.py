@@ -34,6 +34,7 @@ from tocsin_node.core.model import (
     Origin,
     PauseCause,
     Run,
+    RunProgress,
     WideKind,
     first_stage,
     new_run,
@@ -47,6 +48,7 @@ from tocsin_node.core.rules import (
     checks,
     dependants,
     holds,
+    keyed,
     notifications,
     occurrences,
     overdue,
@@ -393,39 +395,49 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         # The request id is forgotten, but its run exists. The service rejects the request if it is
         # not a repeat; see `created_by`.
         return Applied(state.runs[name], repeated=True)
-    if name in state.runs:
-        retire_run(state, name, is_replaced=created_by(state.runs[name], command))
-    begins = state.beginnings.get(command.payload)
-    if begins is None:
-        origin = Origin(
-            Cause.TRIGGER,
-            nominal_time_ms=None,
-            due_time_ms=state.time_ms,
-            create_time_ms=state.time_ms,
-            create_index=state.index,
-            payload=command.payload,
-        )
-        begins = state.beginnings[command.payload] = origin, first_stage(origin)
-    if command.params:
-        begins = replace(begins[0], params=command.params), begins[1]
-    if command.default_args:
-        begins = replace(begins[0], default_args=command.default_args), begins[1]
-    if command.only:
-        begins = replace(begins[0], only=command.only), begins[1]
-    if command.trace is not None:
-        begins = replace(begins[0], trace=command.trace), begins[1]
-    if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:
-        origin = replace(begins[0], due_time_ms=due_ms)
-        begins = origin, first_stage(origin)
-    is_derived = command.version or command.default_args or command.delay_ms or command.at_time_ms
-    if is_derived and state.schema >= schemas.TRIGGER_DIGESTS:
-        begins = replace(begins[0], digest=command.request.digest), begins[1]
-    run = new_run(job, name, *begins)
-    put_run(state, run)
+    old = keyed.replaceable(state, job.name, command.key) if command.key else None
+    if old is not None and command.keep_existing:
+        checks.remember(state, command.request, old.name)
+        return Applied(old)
+    origin, stage = _beginning(state, command)
+    if old is not None:
+        run = keyed.replace_run(state, job, old, origin)
+    else:
+        if name in state.runs:
+            retire_run(state, name, is_replaced=created_by(state.runs[name], command))
+        if command.key:
+            keyed.supersede(state, job.name, command.key)
+        run = new_run(job, name, origin, stage)
+        put_run(state, run)
     if job.template.finish_within_ms:
         overdue.watch(state, run)
-    checks.remember(state, command.request, name)
+    checks.remember(state, command.request, run.name)
     return Applied(run)
+
+
+def _beginning(state: State, command: TriggerJob) -> tuple[Origin, RunProgress]:
+    """The origin and first stage of a triggered run. Similar runs of one entry share them."""
+    now_ms = state.time_ms
+    begins = state.beginnings.get(command.payload)
+    if begins is None:
+        origin = Origin(Cause.TRIGGER, None, now_ms, now_ms, state.index, payload=command.payload)
+        begins = state.beginnings[command.payload] = origin, first_stage(origin)
+    is_timer = command.delay_ms or command.at_time_ms or command.key
+    is_derived = is_timer or command.version or command.default_args
+    if not (is_derived or command.params or command.only or command.trace):
+        return begins
+    has_digest = is_derived and state.schema >= schemas.TRIGGER_DIGESTS
+    origin = replace(
+        begins[0],
+        due_time_ms=max(now_ms, now_ms + command.delay_ms, command.at_time_ms),
+        params=command.params,
+        default_args=command.default_args,
+        only=command.only,
+        trace=command.trace,
+        digest=command.request.digest if has_digest else b"",
+        key=command.key,
+    )
+    return origin, first_stage(origin) if origin.due_time_ms > now_ms else begins[1]
 
 
 def _holds_id(state: State, name: str) -> bool:
@@ -440,8 +452,8 @@ def created_by(run: Run, command: TriggerJob) -> bool:
     if origin.digest:
         return origin.digest == command.request.digest
     due_ms = max(origin.create_time_ms + command.delay_ms, command.at_time_ms)
-    asked = command.payload, command.params, command.only, due_ms
-    return asked == (origin.payload, origin.params, origin.only, origin.due_time_ms)
+    asked = command.payload, command.params, command.only, due_ms, command.key
+    return asked == (origin.payload, origin.params, origin.only, origin.due_time_ms, origin.key)
 
 
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
@@ -454,10 +466,13 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     job = state.jobs[command.name]
     if (command.version or job.template.params) and command.version != job.version:
         return checks.stale(job)
-    refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
     size = len(command.payload or b"") + len(command.params)
     if command.only:
         size += sum(map(len, command.only))
+    if command.key and (old := keyed.replaceable(state, job.name, command.key)) is not None:
+        added_bytes = 0 if command.keep_existing else size - old.origin.input_bytes
+        return capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)
+    refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
     if refused is None and size:
         return capacity.refusal(state, shares.PAYLOADS, command.name, size)
     return refused

@@ -18,6 +18,7 @@ from tocsin_node.core.model import (
     Family,
     FanOut,
     Host,
+    KeyState,
     Origin,
     Run,
     RunProgress,
@@ -159,6 +160,8 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         create_index=state.index,
         payload=None,  # children use their parent's payload, so that it is stored only once
         only=(),
+        key="",
+        key_state=KeyState.NEWEST,
         child=Child(parent.name, family.count),
     )
     stage = RunProgress(

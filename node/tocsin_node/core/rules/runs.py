@@ -35,6 +35,7 @@ from tocsin_node.core.model import (
     Cause,
     Extra,
     Family,
+    KeyState,
     Lease,
     Origin,
     Outcome,
@@ -485,7 +486,9 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif command.current_definition and cannot_change_definition(state, run):
+        elif run.origin.is_superseded or (
+            command.current_definition and cannot_change_definition(state, run)
+        ):
             continue
         elif _has_room(state, run):
             _retry(state, run, command)
@@ -597,6 +600,8 @@ def _retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
 
 def requeue(state: State, run: Run, *, current_definition: bool) -> None:
     """Stores a run as PENDING, with all its attempts available."""
+    if run.origin.key and checks.ended(run) and not run.origin.is_superseded:
+        run = replace(run, origin=replace(run.origin, key_state=KeyState.RETRIED))
     job, again = state.jobs[run.job], anew(state, run)
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):

@@ -13,6 +13,7 @@ from tocsin_node.core.batch import Fires, Group, Successes, size
 from tocsin_node.core.command import (
     AdvanceParent,
     ApplyJobs,
+    CancelKey,
     CancelRuns,
     Command,
     Complete,
@@ -132,6 +133,9 @@ def _created(state: State, one: Command | Group) -> int:
         return _followers(state, one.runs[0].partition(CHILD_MARK)[0], succeeded=False)
     if isinstance(one, CancelRuns) or (isinstance(one, SweepRuns) and not one.retry):
         return sum(_dependants(state, run) for run in one.names)
+    if isinstance(one, CancelKey):
+        count = 1 + len(state.keyed.unfinished.get((one.name, one.key), ()))
+        return count * len(state.dependants.get(one.name, ()))
     return 0
 
 

@@ -231,6 +231,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
         own = state.index_for(run)
         state.usage.change_run(own.namespace, None, run)
         own.runs = added(own.runs, run.name)
+        if run.origin.key:
+            state.keyed.put(run)
         if run.version != job.version:
             use_version(state, run)
         if (child := run.origin.child) is not None:

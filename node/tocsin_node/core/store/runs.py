@@ -44,6 +44,8 @@ def put_run(state: State, run: Run) -> None:
     state.runs[name] = state.changed_runs[name] = run
     if run.origin.child is not None:
         state.families.put_child(run)
+    elif run.origin.key:
+        state.keyed.put(run)
     if before is None:
         own.runs = added(own.runs, name)
     elif before.stage.state is run.stage.state:
@@ -211,6 +213,8 @@ def remove_run(state: State, name: str) -> Run:
     if own.children is not None:
         own = state.index_for(run)
         state.families.drop(run)
+    if run.origin.key:
+        state.keyed.remove(run)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
@@ -362,6 +366,8 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     if counter.has_spared and own.done:
         _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
+    if run.origin.key_state:  # A success is not stored through `put_run`.
+        state.keyed.put(run)
     if run.stage.extra:
         _enter_extra(state, run)
 

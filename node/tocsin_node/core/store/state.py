@@ -52,6 +52,7 @@ from tocsin_node.core.store.extras import Extras
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
 from tocsin_node.core.store.interning import Interner
+from tocsin_node.core.store.keyed import KeyedRuns
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.links import Links
@@ -159,6 +160,7 @@ class State:
         "jobs_by_namespace",
         "key_leases",
         "key_limits",
+        "keyed",
         "last_runs",
         "leases",
         "ledger",
@@ -291,6 +293,7 @@ class State:
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.families = Families()
+        self.keyed = KeyedRuns()
         # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}

@@ -158,6 +158,7 @@ FIELDS = {
     "jobs_by_namespace": DERIVED,
     "key_leases": DERIVED,
     "key_limits": DERIVED,
+    "keyed": DERIVED,
     "last_runs": MOVED,
     "leases": DERIVED,
     "ledger": MOVED,

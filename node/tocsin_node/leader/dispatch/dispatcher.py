@@ -354,7 +354,7 @@ def _grants(batches: Iterable[Batch]) -> list[Grants]:
 def _runs_of(making: Iterable[Command | Group]) -> Iterator[tuple[str, str, bytes | None]]:
     """Yields the job, run name and payload override of each run that commands should create."""
     for one in making:
-        if isinstance(one, TriggerJob) and not (one.delay_ms or one.at_time_ms):
+        if isinstance(one, TriggerJob) and not (one.delay_ms or one.at_time_ms or one.key):
             yield one.name, f"{one.name}/manual-{one.request.id}", one.payload
         elif isinstance(one, Fires) and len(one.decisions) == 1:
             occurrence_ms = one.decisions[0].occurrence_ms

@@ -49,6 +49,7 @@ def _walk(message: object, caller: Caller) -> None:
 def _redact_run(run: run_pb2.Run) -> None:
     run.ClearField("result")
     run.ClearField("params")
+    run.ClearField("key")
     run.ClearField("payload")
     if run.HasField("event"):
         for event in (run.event, *run.event.events):

@@ -14,11 +14,12 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from tocsin._convert.params import DEFAULT_ARGS_MAX
+from tocsin._convert.params import DEFAULT_ARGS_MAX, repeats_key
 from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, due, fan_out, params, refuse_field
+from tocsin_node.admission.fields import trigger_key
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
@@ -51,13 +52,16 @@ Trigger = (
 )
 
 
-class _Repeat(NamedTuple):
+class _Existing(NamedTuple):
     """The answer to a trigger whose run an earlier request created."""
 
     run: Run
+    repeated: bool
+    replaced: bool
+    kept: bool
 
 
-_Made = Run | _Repeat | RequestError
+_Made = Run | _Existing | RequestError
 
 
 class TriggerRouter(Protocol):
@@ -125,18 +129,19 @@ class Triggers(ServiceBase):
             faults.expected("triggers", f"{len(triggers)} triggers", f"1 to {TRIGGERS_MAX}")
         faults.refuse_if_any()
         ids = [each.request_id or f"{request.request_id}-{at}" for at, each in enumerate(triggers)]
-        parts = await asyncio.gather(
-            *(
-                self._part(
-                    triggers[start : start + PART_TRIGGERS],
-                    ids[start : start + PART_TRIGGERS],
-                    _fields(start, len(triggers)),
-                    context,
-                )
-                for start in range(0, len(triggers), PART_TRIGGERS)
-            ),
-            return_exceptions=True,
-        )
+
+        async def send(start: int) -> job_pb2.TriggerJobsResponse:
+            end, fields = start + PART_TRIGGERS, _fields(start, len(triggers))
+            return await self._part(triggers[start:end], ids[start:end], fields, context)
+
+        starts = range(0, len(triggers), PART_TRIGGERS)
+        parts: list[job_pb2.TriggerJobsResponse | BaseException] = []
+        # Concurrent parts can overtake each other, but the last setting of a key must win.
+        is_ordered = len(starts) > 1 and repeats_key(each.key for each in triggers)
+        for together in zip(starts) if is_ordered else [starts]:
+            parts += await asyncio.gather(*map(send, together), return_exceptions=True)
+            if isinstance(parts[-1], BaseException):
+                break
         response = job_pb2.TriggerJobsResponse()
         for part in all_answers(parts):
             response.MergeFrom(part)
@@ -257,13 +262,16 @@ class Triggers(ServiceBase):
         """
         made: list[_Made | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
-        if any(each.params or each.args or each.env or _only(each) for each in triggers):
+        if any(each.params or each.args or each.env or each.only or each.key for each in triggers):
             # The input is validated against the job's definition, so the state must be current.
             await self._fresh(False, context)
         time_slice = TimeSlice(self._replica.clock)
+        # All triggers see one version of their job. If an edit makes a keyed one stale, the later
+        # ones are then stale too, and are retried in order.
+        jobs: dict[str, Job | None] = {}
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
-                open_[at] = self._command_of(trigger, request_id, fields[at], context)
+                open_[at] = self._command_of(trigger, request_id, fields[at], context, jobs)
             except RequestError as refusal:
                 made[at] = refusal
             if time_slice.expired():
@@ -283,14 +291,27 @@ class Triggers(ServiceBase):
         )
         for (at, command), result in zip(open_.items(), results, strict=True):
             made[at] = self._run_or_error(command, result)
-        for at, result in zip(open_, results, strict=True) if tries > 1 else ():
-            if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN:
-                again = [triggers[at]], [request_ids[at]], [fields[at]]
-                (made[at],) = await self._trigger(*again, context, tries - 1)
+        stale = [
+            at
+            for at, result in zip(open_, results, strict=True)
+            if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN
+        ]
+        if stale and tries > 1:
+            ids, names = [request_ids[at] for at in stale], [fields[at] for at in stale]
+            again = await self._trigger(
+                [triggers[at] for at in stale], ids, names, context, tries - 1
+            )
+            for at, each in zip(stale, again, strict=True):
+                made[at] = each
         return [each for each in made if each is not None]
 
     def _command_of(
-        self, trigger: Trigger, request_id: str, field: str, context: CallContext
+        self,
+        trigger: Trigger,
+        request_id: str,
+        field: str,
+        context: CallContext,
+        jobs: dict[str, Job | None],
     ) -> commands.TriggerJob:
         faults = Violations()
         name = admission.job_name(trigger.name, f"{field}name", faults)
@@ -304,18 +325,17 @@ class Triggers(ServiceBase):
             )
         namespace = namespace_of(name)
         method, when = "TriggerJob", tuple[int, ...]()
-        if isinstance(trigger, job_pb2.TriggerJobLaterRequest):
+        is_batched = isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger)
+        if not isinstance(trigger, job_pb2.TriggerJobRequest) and (
+            not is_batched or trigger.HasField("when")
+        ):
+            # A batched trigger has the digest of its single call, by which a client may repeat it.
             now_ms = self._replica.clock.now_ms()
-            method, when = "TriggerJobLater", due.when(trigger, faults, now_ms=now_ms)
+            method, when = "TriggerJobLater", due.when(trigger, faults, now_ms=now_ms, field=field)
         if (count := len(trigger.default_args)) > DEFAULT_ARGS_MAX:
             faults.expected(f"{field}default_args", f"{count} names", f"at most {DEFAULT_ARGS_MAX}")
-        body: tuple[object, ...] = name, payload, *when
-        if has_input := bool(trigger.params or trigger.args or trigger.env):
-            body += sorted(trigger.params.items()), trigger.args, sorted(trigger.env.items())
-        if only := _only(trigger):
-            if len(only) > fan_out.CHOSEN_MAX:
-                raise refuse_field("only", f"{len(only)} names", f"at most {fan_out.CHOSEN_MAX}")
-            has_input, body = True, (*body, "only", sorted(set(only)))
+        given = _input_of(trigger, field, faults)
+        has_input, body = bool(given), (name, payload, *when, *given)
         key = self._key(context, method, request_id, faults, *body, namespace=namespace)
         faults.refuse_if_any()
         context.caller.require(Role.OPERATOR, namespace)
@@ -326,10 +346,13 @@ class Triggers(ServiceBase):
             # The trace is not part of the request key, because a retry may come from another span.
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
         if when or has_input:
-            self._require_schema(7 if only else 6)
+            is_timer = trigger.key or (is_batched and (when or trigger.only))
+            self._require_schema(schemas.TIMERS if is_timer else 7 if trigger.only else 6)
         delay_ms, at_time_ms = when or (0, 0)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
-        job = self._replica.state.job(name)
+        if has_input and trigger.key:
+            command = replace(command, key=trigger.key, keep_existing=trigger.keep_existing)
+        job = jobs[name] if name in jobs else jobs.setdefault(name, self._replica.state.job(name))
         if (
             job
             and (trigger.args or trigger.default_args)
@@ -368,9 +391,9 @@ class Triggers(ServiceBase):
                 spec, base, trigger.args, trigger.env, field=field, faults=faults
             )
             admission.payload(payload, where, faults, bytes_max=most)
-        if names := _only(trigger):
+        if names := trigger.only:
             roster = self._replica.state.roster.by_queue.get(spec.queue, {})
-            only = fan_out.chosen(spec.fan_out, names, roster, "only", faults)
+            only = fan_out.chosen(spec.fan_out, names, roster, f"{field}only", faults)
             command = replace(command, only=only)
         faults.refuse_if_any()
         return replace(command, payload=payload, params=values, version=job.version)
@@ -380,17 +403,23 @@ class Triggers(ServiceBase):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
             # The request is a repeat, and its run has since been evicted or deleted with its job.
-            gone = f"{command.name}/manual-{command.request.id}"
+            known = self._replica.state.requests.find(command.request)
+            gone = known.subject if known else _own_run(command)
             message = f"run {gone} is no longer kept"
             if result.repeated:
                 message = f"this request is a repeat, and its {message}"
             return RequestError("RUN_NOT_FOUND", message, detail={"run": gone})
         run = result.value
-        if not result.repeated:
+        is_other = bool(command.key) and run.name != _own_run(command)
+        if not (result.repeated or is_other):
             return run
+        kept = is_other and command.keep_existing
+        existing = _Existing(run, result.repeated, is_other and not kept, kept)
+        if not result.repeated:
+            return existing
         known = self._replica.state.requests.find(command.request)
         if (known and known.digest == command.request.digest) or created_by(run, command):
-            return _Repeat(run)
+            return existing
         message = (
             f"request id {command.request.id} was used for a different request, whose run "
             f"{run.name} is {run.state}; use a new id"
@@ -399,39 +428,62 @@ class Triggers(ServiceBase):
             Rejected(Reason.REQUEST_ID_REUSED, message, {"subject": run.name})
         )
 
-    def _shown(self, made: Run | _Repeat) -> run_pb2.Run:
+    def _shown(self, made: Run | _Existing) -> run_pb2.Run:
         if isinstance(made, Run):
             return _convert.run(self._replica.state, made)
         proto = _convert.run(self._replica.state, made.run)
-        proto.repeated = True
+        proto.repeated, proto.replaced, proto.kept = made.repeated, made.replaced, made.kept
         return proto
 
     def _add_results(self, results: Any, made: Iterable[_Made]) -> None:
         """Appends each trigger's run or error to the results of a response.
 
-        Runs of one job that were created together differ only in name, and copying the previous
-        proto takes a tenth of the time of converting the run.
+        Runs of one job that were triggered together differ in few fields, and copying a proto takes
+        a tenth of the time of converting the run.
         """
+        state = self._replica.state
         first: Run | None = None
-        said: run_pb2.Run | None = None
+        model = run_pb2.Run()
         for one in made:
             result = results.add()
             if isinstance(one, RequestError):
                 result.status.MergeFrom(status.to_status(one))
-            elif isinstance(one, _Repeat):
+                continue
+            if isinstance(one, _Existing) and (one.repeated or one.kept):
                 result.run.MergeFrom(self._shown(one))
-            elif first is not None and said is not None and _is_like(one, first):
-                run = result.run
-                run.MergeFrom(said)
-                run.name, run.idempotency_key = one.name, idempotency_key(one)
-            else:
-                first, said = one, result.run
-                said.MergeFrom(_convert.run(self._replica.state, one))
+                continue
+            run, proto = one.run if isinstance(one, _Existing) else one, result.run
+            if first is None or not _is_like(run, first):
+                first, model = run, _convert.run(state, run)
+            proto.MergeFrom(model)
+            proto.name, proto.idempotency_key = run.name, idempotency_key(run)
+            if run.origin is not first.origin:
+                _convert.put_input(proto, state, run)
+            if run is not one:
+                proto.replaced = True
 
 
-def _only(trigger: Trigger) -> Sequence[str]:
-    """The parts or hosts to which a trigger limits its run. A trigger in a batch has none."""
-    return () if isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger) else trigger.only
+def _input_of(trigger: Trigger, field: str, faults: Violations) -> tuple[object, ...]:
+    """The part of a trigger's digest that follows its payload and time. Empty for a bare one."""
+    body: tuple[object, ...] = ()
+    values, args, env = trigger.params, trigger.args, trigger.env
+    if values or args or env:
+        body = sorted(values.items()) if values else [], args, sorted(env.items()) if env else []
+    if only := trigger.only:
+        if len(only) > fan_out.CHOSEN_MAX:
+            raise refuse_field(
+                f"{field}only", f"{len(only)} names", f"at most {fan_out.CHOSEN_MAX}"
+            )
+        body += "only", sorted(set(only))
+    if trigger.HasField("key"):
+        body += "key", trigger_key(trigger.key, f"{field}key", faults), trigger.keep_existing
+    elif trigger.keep_existing:
+        faults.add(f"{field}keep_existing", "needs a key")
+    return body
+
+
+def _own_run(command: commands.TriggerJob) -> str:
+    return f"{command.name}/manual-{command.request.id}"
 
 
 def _stopping() -> RequestError:
@@ -450,11 +502,10 @@ def _fields(start: int, end: int) -> list[str]:
 
 
 def _is_like(run: Run, other: Run) -> bool:
-    """Whether two runs differ only in name."""
+    """Whether two runs that were just triggered differ only in name and in `put_input`."""
     return (
-        run.uid == other.uid
+        run.job == other.job
         and run.version == other.version
-        and run.stage == other.stage
-        and run.origin == other.origin
-        and run.result == other.result
+        and run.stage.revision == other.stage.revision
+        and run.origin.only == other.origin.only
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from tocsin.v1 import run_pb2
 from tocsin_node.core.model import Run
 from tocsin_node.core.rules.sharding import relay
 from tocsin_node.leader.zones import ZoneKeeper
@@ -15,6 +16,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._backfills import Backfills
+from tocsin_node.service.jobs._keys import Keys
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
@@ -37,6 +39,7 @@ class JobService:
         queue: CallQueue,
         stalls: Stalls,
         *,
+        show_run: Callable[[Run], run_pb2.Run],
         proposer: Proposer | None = None,
         waits_for: Callable[[Run], str] = lambda run: "",
         may_plan_zones: Callable[[], bool] = lambda: True,
@@ -78,6 +81,10 @@ class JobService:
         self.TriggerJobs = triggers.TriggerJobs
         self.StreamTriggers = triggers.StreamTriggers
         self.close = triggers.close
+
+        keys = Keys(replica, show_run)
+        self.GetByKey = keys.GetByKey
+        self.CancelByKey = keys.CancelByKey
 
     def _copied(
         self, write: Callable[[_Request, CallContext], Awaitable[_Response]]

@@ -59,7 +59,11 @@ def host(rows: list[worker_pb2.Host]) -> worker_pb2.Host:
 
 def swept(responses: list[Any]) -> Message:
     """Sums the responses to CancelRuns or RetryRuns with a filter."""
-    own = ["dropped_count"] if isinstance(responses[0], run_pb2.RetryRunsResponse) else []
+    own = (
+        ["dropped_count", "superseded_count"]
+        if isinstance(responses[0], run_pb2.RetryRunsResponse)
+        else []
+    )
     merged: run_pb2.CancelRunsResponse = _summed(responses, "matched_count", "changed_count", *own)
     merged.in_progress = any(each.in_progress for each in responses)
     jobs = sorted(_all(responses, "matched_jobs"), key=lambda job: (-job.run_count, job.job))

@@ -62,7 +62,7 @@ NAMES: dict[type, _Names] = {
         lambda state, command: [command.name],
         *(c.CreateJob, c.UpdateJob, c.DeleteJob, c.PauseJob, c.ResumeJob, c.TriggerJob),
         *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
-        *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures),
+        *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures, c.CancelKey),
     ),
     **_rows(
         lambda state, command: [command.run],

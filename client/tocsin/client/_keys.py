@@ -1,0 +1,66 @@
+"""The `AsyncClient` methods that find runs by their trigger's key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from tocsin import _convert
+from tocsin._convert.params import to_key
+from tocsin._transport.retry import request_id_or_new
+from tocsin.client._base import ServiceCalls
+from tocsin.client._later import needing_release
+from tocsin.types import Run
+from tocsin.v1 import job_pb2
+
+
+class KeyCalls(ServiceCalls):
+    async def get_by_key(self, job: str, key: str, *, stale_ok: bool = False) -> Run:
+        """Returns the newest run that was triggered with a key. Needs the operator role.
+
+        Raises:
+            NotFound: The job does not exist (`JOB_NOT_FOUND`), or the key has no run or its newest
+                is no longer retained (`RUN_NOT_FOUND`).
+
+        Example:
+            >>> run = client.trigger("report", key="order-7", delay="2h")
+            >>> print(client.get_by_key("report", "order-7").state)
+            PENDING
+        """
+        request = job_pb2.GetByKeyRequest(name=job, key=to_key(key), stale_ok=stale_ok)
+        with needing_release("0.5.0", "find a run by its key", ""):
+            found = await self._pool.call(lambda s: s.jobs.GetByKey, request, within=self.timeout)
+        return _convert.from_run(found.run)
+
+    async def cancel_by_key(
+        self,
+        job: str,
+        keys: str | Iterable[str],
+        reason: str = "",
+        *,
+        request_id: str | None = None,
+    ) -> int:
+        """Cancels all unfinished runs of a key, or of up to 1,000 keys, and returns how many.
+
+        A waiting run ends immediately. A leased run ends when its worker has stopped it, and may
+        still succeed. A key without an unfinished run is not an error.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> run = client.trigger("report", key="order-7", delay="2h")
+            >>> client.cancel_by_key("report", "order-7"), client.cancel_by_key("report", "order-7")
+            (1, 0)
+        """
+        is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
+        request = job_pb2.CancelByKeyRequest(
+            name=job,
+            keys=list(map(to_key, keys)) if is_many else [to_key(keys)],
+            reason=reason,
+            request_id=request_id_or_new(request_id),
+        )
+        if not request.keys:
+            return 0
+        with needing_release("0.5.0", "cancel a run by its key", request.request_id):
+            done = await self._pool.call(lambda s: s.jobs.CancelByKey, request, within=self.timeout)
+        return done.cancelled_count

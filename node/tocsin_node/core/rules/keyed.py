@@ -1,0 +1,99 @@
+"""Replaces, supersedes and cancels the runs of a trigger's key.
+
+A key's newest run is "replaceable" if it was never granted and never ended. A trigger creates a run
+only if there is no such run, so a key has at most one. The run that was the newest is then marked
+as superseded. The mark is stored in that run, because a failed run can outlive its successor.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import CancelKey
+from tocsin_node.core.model import Job, KeyState, Origin, Run, RunProgress, RunState, new_run
+from tocsin_node.core.result import Applied, Rejected, Result
+from tocsin_node.core.rules import checks, runs, splitting
+from tocsin_node.core.store.runs import put_quietly, put_rescheduled, release_version
+from tocsin_node.core.store.state import State
+
+CANCELLED_MAX = 100  # runs that one command cancels
+_DONE, _OPEN = "cancelled", "cancelling"
+
+
+class Cancelled(NamedTuple):
+    """The progress of a `CancelKey` request."""
+
+    total: int  # including the runs of the request's earlier commands
+    is_done: bool
+    names: tuple[str, ...] = ()  # the runs that this command cancelled
+
+
+def newest(state: State, job: str, key: str) -> Run | None:
+    name = state.keyed.newest(job, key)
+    return state.runs[name] if name else None
+
+
+def replaceable(state: State, job: str, key: str) -> Run | None:
+    run = newest(state, job, key)
+    if run is None or run.stage.state is not RunState.PENDING or run.stage.last_token:
+        return None
+    return run if run.origin.key_state is KeyState.NEWEST else None
+
+
+def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
+    """Gives a replaceable run the time and input of `origin`, and the job's current definition."""
+    origin = replace(
+        origin,
+        create_time_ms=old.create_time_ms,
+        create_index=old.create_index,
+        digest=old.origin.digest,  # It identifies the request that the run is named after.
+    )
+    run = new_run(job, old.name, origin, RunProgress(state.index, ready_time_ms=origin.due_time_ms))
+    release_version(state, old)
+    state.deadlines.pop(old.name, None)
+    put_rescheduled(state, run)
+    return run
+
+
+def supersede(state: State, job: str, key: str) -> None:
+    """Marks a key's newest run, if it has one. The caller must then store a new run of the key."""
+    if (run := newest(state, job, key)) is not None:
+        run = replace(run, origin=replace(run.origin, key_state=KeyState.SUPERSEDED))
+        put_quietly(state, run)
+        state.keyed.put(run)
+
+
+def cancel_key(state: State, command: CancelKey) -> Result:
+    """Cancels a key's runs, the newest first. A repeat cancels no run that was created since."""
+    request, job = command.request, command.name
+    if isinstance(refused := checks.known_request(state, request, {}, job), Rejected):
+        return refused
+    known, total = state.requests.find(request), 0
+    if known is not None:
+        _, word, count = known.subject.split()
+        total = int(count)
+        if word == _DONE:
+            return Applied(Cancelled(total, is_done=True), repeated=True)
+    elif state.job(job) is None:
+        return checks.no_job(job)
+    older = sorted(state.keyed.unfinished.get((job, command.key), ()))
+    left = [
+        run.name
+        for run in (newest(state, job, command.key), *map(state.runs.get, older))
+        if run is not None
+        and not (checks.ended(run) or run.cancel_requested)
+        and (known is None or run.create_index < known.index)
+    ]
+    names = splitting.cancellable(state, left[:CANCELLED_MAX])
+    for name in names:
+        runs.cancel(state, state.runs[name], command.reason or "cancelled by request")
+    result = Cancelled(total + len(names), len(names) == len(left), names)
+    # The subject begins with the namespace, so that the record moves with it.
+    subject = f"{job} {_DONE if result.is_done else _OPEN} {result.total}"
+    if known is None:
+        checks.remember(state, request, subject)
+    else:
+        state.requests[state.requests.id_of(request)] = replace(known, subject=subject)
+    return Applied(result)

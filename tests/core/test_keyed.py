@@ -1,0 +1,143 @@
+"""A trigger's key: which run it replaces, finds and cancels."""
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.machine import NAME, T0, Machine
+from tocsin_node.core import command as c
+from tocsin_node.core.model import DAY_MS, After, ByteLimits, Condition, FanOut, Overlap, RunState
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules import keyed
+from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.planning import planner
+
+
+@pytest.fixture
+def m():
+    m = Machine()
+    m.done(c.UseSchema(c.SCHEMA))
+    m.create(every_s=0, overlap=Overlap.ALLOW)
+    yield m
+    live, loaded = m.state, restore(snapshot(m.state))
+    assert loaded.usage.payload_bytes == live.usage.payload_bytes
+    assert loaded.keyed.names(NAME, "k") == live.keyed.names(NAME, "k")
+    assert loaded.keyed.unfinished.keys() == live.keyed.unfinished.keys()
+
+
+def timer(m, payload=None, **options):
+    return c.TriggerJob(m.request(), NAME, payload, **{"key": "k", **options})
+
+
+def cancel(m):
+    return c.CancelKey(m.request(), NAME, "k", "")
+
+
+def edit(m, **changes):
+    job = m.state.jobs[NAME]
+    seen, spec = (job.uid, job.version, job.mark_time_ms), replace(job.spec, **changes)
+    m.done(c.UpdateJob(m.request(), NAME, *seen, spec, *planner.settle(job, m.now_ms, ())))
+
+
+def test_a_replacement_changes_time_input_and_definition_and_starts_no_dependant(m):
+    m.create("default/next", every_s=0, after=(After(NAME, Condition.ANY),))
+    edit(m, finish_within_ms=1_000)
+    first = m.done(timer(m, b"old", delay_ms=9_000, params=b'{"a":1}'))
+    edit(m, queue="other", finish_within_ms=0)
+    run = m.done(timer(m, delay_ms=5_000))
+    assert list(m.state.runs) == [first.name]
+    assert (run.due_time_ms, run.payload, run.origin.params) == (T0 + 5_000, None, b"")
+    assert (run.template.queue, m.state.deadlines) == ("other", {})
+    assert m.refused(c.Grant(run.name, "w", "w")) is Reason.NOT_DUE
+    assert m.done(timer(m, b"new", keep_existing=True)) == run
+
+
+def test_a_replacement_works_at_the_pending_limit_and_a_refusal_keeps_the_timer(m):
+    m.limits(pending_runs=1)
+    m.done(c.SetByteLimits(ByteLimits(payloads=10)))
+    m.done(timer(m, b"a" * 10))
+    assert m.refused(timer(m, key="other")) is Reason.QUOTA_EXCEEDED
+    run = m.done(timer(m, b"b" * 10))
+    assert m.refused(timer(m, b"c" * 99)) is Reason.QUOTA_EXCEEDED
+    assert (m.runs(), run.payload) == ([run], b"b" * 10)
+
+
+@pytest.mark.parametrize(
+    "history",
+    [
+        lambda m, run: m.grant(run),
+        lambda m, run: m.fail(run, m.grant(run)),
+        lambda m, run: m.succeed(run, m.grant(run)),
+        lambda m, run: m.done(c.Release(run, m.grant(run), "")),
+        lambda m, run: m.done(c.Release(run, m.grant(run), "", withdrawn=True)),
+        lambda m, run: m.done(cancel(m)),
+        lambda m, run: m.apply(cancel(m), c.RetryRuns(m.request(), (run,))),
+    ],
+)
+def test_a_run_that_was_granted_or_ended_is_never_replaced(m, history):
+    history(m, m.done(timer(m, b"old")).name)
+    new = m.done(timer(m, b"new", keep_existing=True))
+    found = [(run.payload, run.origin.is_superseded) for run in m.runs()]
+    assert found == [(b"old", True), (b"new", False)]
+    assert keyed.newest(m.state, NAME, "k") == new
+
+
+def test_a_run_that_was_moved_to_another_queue_stays_replaceable(m):
+    name = m.done(timer(m, delay_ms=5_000)).name
+    edit(m, queue="other")
+    m.done(c.MoveRuns(m.request(), (name,)))
+    assert m.state.runs[name].template.queue == "other"
+    assert m.done(timer(m)).name == name
+
+
+def test_a_repeat_does_not_undo_a_later_setting(m):
+    earlier = [cancel(m), timer(m, b"1"), timer(m, b"2")]
+    m.apply(*earlier)
+    last = m.done(timer(m, b"3"))
+    assert all(result.repeated for result in m.apply(*earlier))
+    assert m.runs() == [last]
+
+
+def test_cancelling_takes_bounded_steps_and_spares_a_later_timer(m, monkeypatch):
+    monkeypatch.setattr(keyed, "CANCELLED_MAX", 2)
+    for _ in range(4):
+        m.grant(m.done(timer(m)).name)
+    m.succeed(m.runs()[0].name, m.runs()[0].last_token)
+    assert len(m.state.keyed.unfinished[NAME, "k"]) == 2
+    m.done(timer(m))
+    command = cancel(m)
+    assert m.done(command)[:2] == (2, False)
+    m.done(timer(m))
+    assert m.done(command)[:2] == m.done(command)[:2] == (4, True)
+    assert [run.cancel_requested for run in m.runs()] == [False, True, True, True, True, False]
+
+
+def test_a_run_stays_superseded_after_its_successor_is_evicted(m):
+    m.limits(runs_per_job=2)
+    old = m.done(timer(m)).name
+    m.fail(old, m.grant(old), retryable=False)
+    for key in "k", "other":
+        name = m.done(timer(m, key=key)).name
+        m.succeed(name, m.grant(name))
+    assert keyed.newest(m.state, NAME, "k") is None
+    assert m.done(c.SweepRuns(m.request(), True, (old,), "", True)).changed_count == 0
+    assert m.done(c.RetryRuns(m.request(), (old,))) == (None,)
+    assert m.done(cancel(m)).names == (old,)
+
+
+def test_a_key_is_erased_with_the_input(m):
+    name = m.done(timer(m, key="ann@example.com")).name
+    m.succeed(name, m.grant(name))
+    m.now_ms += 31 * DAY_MS
+    m.apply()
+    assert m.state.runs[name].state is RunState.SUCCEEDED
+    assert b"ann@" not in snapshot(m.state)
+    assert keyed.newest(m.state, NAME, "ann@example.com") is None
+
+
+def test_only_the_parent_has_the_key_and_it_is_not_replaced_once_started(m):
+    edit(m, fan_out=FanOut(2))
+    parent = m.done(timer(m)).name
+    m.done(c.AdvanceParent(parent))
+    assert [run.origin.key for run in m.state.runs.values()] == ["k", "", ""]
+    assert m.done(timer(m)).name != parent
+    assert m.done(cancel(m)).total == 2
