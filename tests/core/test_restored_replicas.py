@@ -1,11 +1,14 @@
 """Rare states in which an entry raised, or a replica that loaded a snapshot went its own way."""
 
+import pytest
+from msgspec.structs import astuple
+
 from tests.support import transfers
 from tests.support.bounds import lowered
 from tests.support.shard_machines import new_machine
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
-from tocsin_node.core.model import DAY_MS
+from tocsin_node.core.model import DAY_MS, FanOut, Overlap, RunState
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
 
@@ -28,3 +31,26 @@ def test_a_move_carries_an_aged_run_next_to_a_recent_one():
     m.now_ms += 31 * DAY_MS
     m.done(c.CancelRuns(m.request(), (recent,), ""))
     assert list(transfers.move(m.state).finished.pieces()) == [[old, recent]]
+
+
+@pytest.mark.parametrize("kind", [c.Fire, c.SettleJob])
+def test_an_occurrence_that_ends_a_successful_parent_clears_the_alert(kind):
+    """The retried parent has all its successes, but has yet to look at its last part."""
+    m = new_machine()
+    job = m.create(fan_out=FanOut(2), overlap=Overlap.CANCEL_RUNNING, must_succeed_within_ms=5_000)
+    parent = m.trigger().name
+    first, second = f"{parent}@0", f"{parent}@1"
+    m.done(c.AdvanceParent(parent))
+    m.fail(first, m.grant(first), retryable=False)
+    m.succeed(second, m.grant(second))
+    m.done(c.RetryRuns(m.request(), (parent,)))
+    with lowered({"rules.parents.STEP": 1}):
+        m.done(c.AdvanceParent(parent))
+    m.succeed(first, m.grant(first))
+    m.now_ms += 10_000
+    m.done(c.RaiseAlert(job.name, job.uid))
+
+    m.done(kind(*astuple(m.fire())))
+
+    assert m.state.runs[parent].state is RunState.SUCCEEDED
+    assert [list(each.alerts.raised) for each in (m.state, restore(snapshot(m.state)))] == [[], []]

@@ -144,3 +144,5 @@ SPLITS_AT_RESTORE = 8
 REPORTS_OPEN_TIMES = 8
 # After an edit, an `each_host` run that forbids overlap could overlap an `allow` run.
 EACH_HOST_EXCLUDES = 8
+# A parent run that succeeded while its job fired did not clear the alert.
+SUCCESS_WHILE_FIRING = 8

@@ -113,6 +113,8 @@ def fire_all(state: State, group: Fires) -> list[Result]:
             run_count = job.run_count
             for each in prepared:
                 run_count += _decide(state, job, each, run_count)
+            if job.watch is not None:
+                job = _with_current_alert(state, job)
             job = planned(job, plan, run_count=run_count)
             jobs[job.name] = state.changed_jobs[job.name] = job
             moved.append(job)
@@ -138,14 +140,22 @@ def settle_job(state: State, command: SettleJob) -> Result:
     )
     if max(newest_ms, command.plan.mark_time_ms) > state.time_ms:
         return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is in the future")
-    run_count = decide_each(state, job, command.decisions)
-    put_job(state, planned(job, command.plan, run_count=run_count))
+    job = decide_all(state, job, command.decisions)
+    put_job(state, planned(job, command.plan, run_count=job.run_count))
     return _DONE
 
 
 def decide_all(state: State, job: Job, decisions: tuple[Decision, ...]) -> Job:
-    """Applies decisions, and returns the job with only its `run_count` updated."""
-    return replace(job, run_count=decide_each(state, job, decisions))
+    """Applies decisions, and returns the job with only its `run_count` and alert updated."""
+    run_count = decide_each(state, job, decisions)
+    return replace(_with_current_alert(state, job), run_count=run_count)
+
+
+def _with_current_alert(state: State, job: Job) -> Job:
+    """Keeps the success of a parent that `cancel_running` ended after its children succeeded."""
+    watch = state.jobs[job.name].watch
+    is_changed = watch is not job.watch and state.schema >= schemas.SUCCESS_WHILE_FIRING
+    return replace(job, watch=watch) if is_changed else job
 
 
 def decide_each(state: State, job: Job, decisions: tuple[Decision, ...]) -> int:
