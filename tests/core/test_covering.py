@@ -222,3 +222,12 @@ def test_overlap_skip_keeps_both_halves_of_a_late_run(m):
     m.due(20)
     m.due()
     assert periods(m.runs()) == [(10, 20, 2), (30, 40, 2)]
+
+
+def test_a_run_covers_times_after_an_edit_only_if_its_work_is_the_same():
+    m = machine()
+    m.create()
+    for change in {}, {"description": "same work"}, {"handler": "other"}:
+        m.edit(**change)
+        m.due()
+    assert periods(m.runs()) == [(10, 20, 2), (30, 30, 1)]

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.core import test_covering, test_keys, test_later
 from tests.core import test_groups as cases
-from tests.core import test_keys, test_later
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
 from tests.properties.test_groups import play as play_twins
@@ -459,6 +459,7 @@ MUTATIONS = (
         covering._may_grow,
         "same_execution(state.spec_of(run), job.spec)",
         "True",
+        test_covering.test_a_run_covers_times_after_an_edit_only_if_its_work_is_the_same,
     ),
     # -- jobs, requests, retention
     Mutation(
