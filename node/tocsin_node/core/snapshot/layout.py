@@ -23,7 +23,8 @@ OLDEST_SNAPSHOT_VERSION = 5  # the first released version; never raise it, as ol
 SNAPSHOT_VERSION = 5
 # Identifies the exact encoding that this release gives a state. Two nodes compare digests of their
 # state only if they have the same `FORM`, because equal states may otherwise differ in bytes.
-FORM = 8
+# A new command schema leaves it unchanged, so that nodes can compare states during an upgrade.
+FORM = 7
 
 _T = TypeVar("_T")
 
