@@ -45,6 +45,7 @@ http {
 def uvicorn(folder, port):
     """Returns the command, what it logs for each new process, and the number of processes."""
     options = [f"--port={port}", f"--app-dir={HERE}", "--workers=2"]  # one cannot be reloaded
+    options.append("--timeout-worker-healthcheck=120")  # or a busy machine aborts the reload
     return [sys.executable, "-m", "uvicorn", *options, "served_apps:asgi"], "startup complete", 2
 
 

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import httpcore
 from httpcore._backends.sync import SyncStream  # no public class wraps a given socket
 
+from tocsin._platform.tcp import byte_counts
 from tocsin.workers._addresses import (
     AddressPolicy,
     AddressRefused,
@@ -35,6 +36,7 @@ from tocsin.workers.http_payload import check_url
 
 KEPT_BYTES_MAX = 1024 * 1024  # of a response; the rest is read and discarded
 TAIL_BYTES = 64 * 1024
+EARLY_RESET_S = 2.0  # A later reset can be a gateway's timeout during the work.
 NEXT_ADDRESS_AFTER_S = 5.0
 _NOT_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python's own codecs
 _IDEMPOTENT = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PUT"})  # RFC 9110, section 9.2.2
@@ -125,6 +127,7 @@ class Transport(httpcore.NetworkBackend):
         idle: connections that this attempt may reuse and add to. Only direct, idempotent requests
             do, because a server may close a reused connection after it has begun the work.
         namespace: only attempts of one namespace share a connection.
+        may_repeat: whether a request that might have been read can be sent again. Reuse needs this.
 
     Attributes:
         has_response: whether the headers of the latest response have arrived.
@@ -139,8 +142,11 @@ class Transport(httpcore.NetworkBackend):
         *,
         idle: IdleConnections | None = None,
         namespace: str = "",
+        may_repeat: bool = False,
     ) -> None:
-        self._idle = idle
+        self._idle = idle if may_repeat else None
+        self._may_repeat = may_repeat
+        self._connect_time = 0.0
         self._namespace = namespace
         self._policy = policy
         self._tls = tls
@@ -175,9 +181,34 @@ class Transport(httpcore.NetworkBackend):
         request = _Request(method, address, fields | {"Connection": "close"}, body)
         try:
             with httpcore.ConnectionPool(self._tls, proxy=proxy, network_backend=self) as pool:
+                try:
+                    return self._exchange(pool, request)
+                except (httpcore.NetworkError, httpcore.RemoteProtocolError) as error:
+                    if not self._was_dropped(error):
+                        raise
+                self._close_handle()
                 return self._exchange(pool, request)
         finally:
             self._close_handle()
+
+    def _was_dropped(self, error: Exception) -> bool:
+        """Whether the server closed a new connection without reading the request.
+
+        A reloading server does that to the connections that it has just accepted.
+        """
+        if isinstance(error, httpcore.ConnectError):  # in the TLS handshake
+            closes = ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError
+            return any(isinstance(cause, closes) for cause in error.args)
+        counts = None if self._socket is None else byte_counts(self._socket)
+        if counts == (1, 1):  # The server's FIN left before the request arrived.
+            return True
+        # Closing a socket with unread data resets it. A server can also do so on purpose after
+        # reading, so this is no proof. If a write met the reset, only the missing FIN shows it.
+        is_reset = (counts is not None and counts[1] == 0) or any(
+            isinstance(cause, ConnectionResetError) for cause in error.args
+        )
+        is_early = time.monotonic() - self._connect_time < EARLY_RESET_S and not self.has_response
+        return self._may_repeat and is_reset and is_early
 
     def _send_shared(self, idle: IdleConnections, request: _Request) -> Response:
         origin = request.url.origin
@@ -280,6 +311,7 @@ class Transport(httpcore.NetworkBackend):
             new.close()
             self._close_handle()
             raise
+        self._connect_time = time.monotonic()
         return SyncStream(new)
 
     def _check_active(self) -> None:

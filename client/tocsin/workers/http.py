@@ -79,8 +79,6 @@ def create_http_worker(
             request = HttpPayload.from_json_bytes(payload)
         except (HttpPayloadError, TypeError) as error:
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
-        # Reuse can repeat a request, which a run's last attempt must not do.
-        shared = idle if reuse_connections and context.attempt < context.max_attempts else None
         return run_http(
             context,
             request,
@@ -88,7 +86,7 @@ def create_http_worker(
             tls=secure,
             proxy=proxy,
             secrets=secrets,
-            idle=shared,
+            idle=idle if reuse_connections else None,
             tokens=tokens,
         )
 
@@ -150,6 +148,7 @@ def run_http(
         proxy,
         idle=idle,
         namespace=namespace_of(context),
+        may_repeat=context.attempt < context.max_attempts,  # A retry would repeat it anyway.
     )
     sender = Sender(context, payload, transport, [*mask, *secret.values()], host_only=host_only)
     send = Authorizer(sender, secrets, tokens or Tokens()).send if payload.oauth2 else sender.send
