@@ -66,6 +66,8 @@ def print_run(run: Run) -> None:
     _output.fields(
         [
             ("run", run.name),
+            *([("key", run.key)] if run.key else []),
+            *([("superseded", "its key has a newer run")] if run.superseded else []),
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),

@@ -89,3 +89,15 @@ def shown_pause(paused: Job | Queue) -> str:
     held = " and held" if isinstance(paused, Job) and paused.held else ""
     until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
     return f"paused{held}{until}{', silent' if paused.silent else ''}"
+
+
+def _key(text: str) -> str:
+    from tocsin._convert.params import to_key  # noqa: PLC0415 - protobuf is slow to import
+
+    try:
+        return to_key(text)
+    except ValueError as error:
+        raise SpecError(str(error).removeprefix("key: ")) from None
+
+
+KEY = Parsed("key", _key)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._convert.params import key_term
 from tocsin._display import params_text, shorten
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
@@ -42,7 +43,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._run_export import export
 from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
-from tocsin.cli._values import DURATION
+from tocsin.cli._values import DURATION, KEY
 from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
 
@@ -102,6 +103,7 @@ run.add_command(reschedule)
     metavar="NAME=VALUE",
     help="Only runs with this value of a parameter. Needs the operator role.  [repeatable]",
 )
+@click.option("--key", type=KEY, help="Only runs with this key. Needs the operator role.")
 @filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
 @stale_option
 @click.option(
@@ -124,6 +126,7 @@ def list_(
     queue: str | None,
     parent_run: str | None,
     params: dict[str, str],
+    key: str | None,
     filter_: str,
     stale: bool,
     limit: int,
@@ -142,7 +145,11 @@ def list_(
         raise click.UsageError("--param: a value with a double quote cannot be searched for")
     terms |= {f"param.{name}": f'"{value}"' for name, value in params.items()}
     wanted = " ".join(
-        [*(f"{key}={value}" for key, value in terms.items() if value), filter_]
+        [
+            *(f"{name}={value}" for name, value in terms.items() if value),
+            *([key_term(key)] if key else []),
+            filter_,
+        ]
     ).strip()
     with settings.client() as client:
         parent = parent_of(job)
@@ -164,6 +171,7 @@ def list_(
         runs,
         [
             Column("RUN", lambda run: run.name),
+            *([Column("KEY", _key)] if any(run.key for run in runs) else []),
             Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not differs),
             Column("STATE", lambda run: run.state + " (partial)" * bool(run.only)),
             Column(
@@ -199,6 +207,10 @@ def list_(
     )
 
 
+def _key(run: Run) -> str:
+    return shorten(run.key, 60) or "-"
+
+
 def _params(run: Run) -> str:
     return shorten(params_text(run.params), 60) or "-"
 
@@ -210,18 +222,23 @@ def _last(run: Run, field: str) -> str:
 
 @run.command(short_help="Show a run and its attempts.")
 @_NAME
+@click.option("--key", type=KEY, help="Show the job's newest run with this key.")
 @stale_option
 @global_options
 @pass_settings
-def get(settings: Settings, /, *, name: str, stale: bool) -> None:
+def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> None:
     """Show a run's state, why it is waiting or failed, and each attempt with its fencing token.
 
     \b
     Examples:
       tocsin run get hello/20261129T070000Z
+      tocsin run get hello --key order-7
     """
     with settings.client() as client:
-        found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
+        if key is None:
+            found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
+        else:
+            found = client.get_by_key(name, key, stale_ok=stale)
     _output.show_object(
         settings, lambda: as_json(found), name=found.name, text=lambda: print_run(found)
     )
@@ -450,6 +467,13 @@ def _bulk_options(function: Function) -> Function:
 @run.command(short_help="Cancel runs.")
 @_NAMES
 @_bulk_options
+@click.option(
+    "--key",
+    "keys",
+    type=KEY,
+    multiple=True,
+    help="Cancel the unfinished runs with this key. Name their job instead of a run.  [repeatable]",
+)
 @click.option("--reason", default="", help="Reason for cancelling, shown with the runs.")
 @global_options
 @pass_settings
@@ -460,6 +484,7 @@ def cancel(
     /,
     *,
     names: Sequence[str],
+    keys: Sequence[str],
     reason: str,
     **bulk: Any,
 ) -> None:
@@ -469,14 +494,21 @@ def cancel(
     continues if this command is interrupted.
 
     Exit codes: 0 all accepted, 3 some runs were not found, 4 some were refused for another reason,
-    such as having finished.
+    such as having finished. A key without an unfinished run is not an error.
 
     \b
     Examples:
       tocsin run cancel hello/20261129T070000Z --reason 'wrong data'
+      tocsin run cancel hello --key order-7
       tocsin run cancel --filter 'queue=slow state=PENDING' --dry-run
       tocsin run cancel --filter '*' --job billing/ --yes
     """
+    if keys:
+        jobs = [*names, *filter(None, [bulk["job"]])]
+        if len(jobs) != 1 or bulk["filter_"] is not None or bulk["dry_run"]:
+            raise click.UsageError("--key needs one job, and takes no --filter or --dry-run")
+        _cancel_keys(settings, jobs[0], keys, reason)
+        return
     if _by_filter(names, bulk["filter_"], bulk["job"]):
         _sweep(
             settings,
@@ -498,6 +530,17 @@ def cancel(
     with settings.client() as client:
         results = client.cancel_runs(names, reason=reason)
     _show_results(ctx, settings, results, done="cancel requested")
+
+
+def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str) -> None:
+    with settings.client() as client:
+        count = client.cancel_by_key(job, keys, reason)
+    _output.show_object(
+        settings,
+        lambda: {"cancelledCount": str(count)},
+        name=str(count),
+        text=lambda: click.echo(f"cancel requested for {_runs(count)}"),
+    )
 
 
 @run.command(short_help="Retry failed or cancelled runs.")
@@ -523,8 +566,9 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     A job's name means its newest run. A run keeps its idempotency key. It also keeps its original
     job definition, unless you pass --current, for example after correcting the command.
 
-    With --filter, retries all matching runs except those that succeeded or missed their start
-    deadline. The cluster does this in batches and continues if this command is interrupted.
+    With --filter, retries all matching runs except those that succeeded, missed their start
+    deadline, or have a newer run with their key. The cluster does this in batches and continues if
+    this command is interrupted.
 
     Exit codes: 0 all requeued, 3 some runs were not found, 4 some were refused for another reason.
 
@@ -638,6 +682,9 @@ def _sweep(
             "matchedCount": str(result.matched_count),
             "changedCount": str(result.changed_count),
         }
+        if count := result.superseded_count:
+            data["supersededCount"] = str(count)
+            _output.note(f"skipped {_runs(count)} superseded by a newer run with the same key")
         if count := result.dropped_count:
             data["droppedCount"] = str(count)
             _output.note(

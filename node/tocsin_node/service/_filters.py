@@ -171,7 +171,7 @@ def run_filter(
             if term.key in ("job", "namespace", "queue", "handler", "cause", "state", LABEL):
                 general.append(test)
     if words:
-        tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
+        tests.append(lambda run, spec: all(map(_run_text(run, spec, operates).__contains__, words)))
     reads_params = any(each.key == PARAM for each in terms)
     return RunFilter(tuple(tests), with_children, parent, reads_params, tuple(general), key=key)
 
@@ -208,13 +208,16 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
     return lambda gate: all(flag(gate) is value for flag, value in wanted)
 
 
-def _run_text(run: Run, spec: JobSpec) -> str:
+def _run_text(run: Run, spec: JobSpec, operates: Callable[[str], bool]) -> str:
     """Returns the text of a run that a `text=` term searches.
 
     Error messages are left out, because callers with only the viewer role may not see them.
     """
     kind = run.attempts[-1].error_kind if run.attempts else ""
-    return " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind))).casefold()
+    text = " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind)))
+    if run.origin.key and operates(run.job):
+        text += f" {run.origin.key}"
+    return text.casefold()
 
 
 def _run_test(term: _Term, faults: Violations) -> RunTest | None:

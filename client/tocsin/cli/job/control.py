@@ -24,7 +24,7 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._runs import exit_code, print_run, wait_for
-from tocsin.cli._values import DURATION, INSTANT, usage_errors
+from tocsin.cli._values import DURATION, INSTANT, KEY, usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job import _run_input
 from tocsin.client import Client
@@ -155,6 +155,15 @@ def _needed_by(client: Client, name: str) -> list[str]:
     "--delay", type=DURATION, metavar="DURATION", help="Run after this long, at most 366d."
 )
 @click.option(
+    "--key",
+    type=KEY,
+    metavar="KEY",
+    help="Your name for this timer, up to 256 characters. Replaces the key's waiting run.",
+)
+@click.option(
+    "--keep-existing", is_flag=True, help="Leave the key's waiting run unchanged, if it has one."
+)
+@click.option(
     "--request-id",
     metavar="ID",
     help="Unique id that names the run and makes this request safe to repeat.  [default: "
@@ -186,6 +195,8 @@ def trigger(
     payload: bytes | None,
     at: datetime | None,
     delay: timedelta | None,
+    key: str | None,
+    keep_existing: bool,
     request_id: str | None,
     wait: bool,
     wait_timeout: timedelta | None,
@@ -196,11 +207,14 @@ def trigger(
     Examples:
       tocsin job trigger hello
       tocsin job trigger hello --delay 2h
+      tocsin job trigger hello --delay 2h --key order-7
       tocsin job trigger rotate-logs --only web1
       tocsin job trigger billing/report --param region=us --wait --wait-timeout 5m
     """
     if wait_timeout is not None and not wait:
         raise click.UsageError("--wait-timeout needs --wait")
+    if keep_existing and key is None:
+        raise click.UsageError("--keep-existing needs --key")
     if at is not None and delay is not None:
         raise click.UsageError("give --at or --delay, not both")
     if at is not None and at.tzinfo is None:
@@ -229,13 +243,17 @@ def trigger(
                 args=arguments,
                 env=env,
                 only=only or None,
+                key=key,
+                keep_existing=keep_existing,
             )
         if run.repeated:
             _output.note(
                 f"warning: this repeats request {request_id}, so no run was created; its run is "
                 f"{run.state}. For a new run, use another --request-id"
             )
-        if run.due_time and not run.end_time and (at is not None or delay is not None):
+        elif run.replaced or run.kept:
+            _output.note(f"{'kept' if run.kept else 'replaced'} the waiting run of this key")
+        if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
         if needed := ", ".join(_needed_by(client, run.job)):
             _output.note(

@@ -8,6 +8,7 @@ import re
 from starlette.responses import Response
 
 from tocsin import _older_messages
+from tocsin._convert.params import key_term
 from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
@@ -67,6 +68,7 @@ async def run(view: View) -> Response:
         "run",
         run=found,
         is_deferred=found.deferred or _older_messages.is_deferred(found.state_reason),
+        key_term=key_term(found.key),
         job=job,
         has_dependants=has_dependants,
         children=await _children(view, found),
