@@ -294,6 +294,12 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
     return bulk.end(state, EndWide(change.id))
 
 
+def own_unfinished(state: State, name: str) -> list[str]:
+    """Like `unfinished`, without the runs that another job's backfill or repair created."""
+    foreign = {rerun.id for rerun in state.reruns.values() if rerun.jobs[0].job != name}
+    return [run for run in unfinished(state, name) if state.runs[run].origin.rerun not in foreign]
+
+
 def waiting_runs(state: State, name: str) -> list[str]:
     """The runs of a job's backfills that are waiting to start or to retry.
 
@@ -301,8 +307,7 @@ def waiting_runs(state: State, name: str) -> list[str]:
     its last run is created, so these runs may belong to several ended backfills.
     """
     own = [rerun for rerun in state.reruns.values() if rerun.jobs[0].job == name]
-    foreign = state.reruns.keys() - {rerun.id for rerun in own}
-    names = [run for run in unfinished(state, name) if state.runs[run].origin.rerun not in foreign]
+    names = own_unfinished(state, name)
     for rerun in own:
         names += reruns.downstream_runs(state, rerun.id)
     return [run for run in dict.fromkeys(names) if run in state.waiting]

@@ -64,7 +64,7 @@ def run_ended(state: State, run: Run, period: Period) -> None:
 def repeats_failure(state: State, run: Run) -> bool:
     """Whether a run is for an inherited time whose stored result is not a success."""
     period = run.origin.inherited
-    old = period and of(state, run.job, upstream_job(run)).at(period.nominal_time_ms)
+    old = of(state, run.job, upstream_job(run)).at(period.nominal_time_ms) if period else None
     return old is not None and old.result is not RunState.SUCCEEDED
 
 

@@ -288,7 +288,7 @@ class Backfills(ServiceBase):
 
 def _unrecorded(state: State, name: str) -> job_pb2.Backfill | None:
     """Describes the unfinished runs of a job's backfills whose records were dropped, if any."""
-    runs = [state.runs[run] for run in rules.unfinished(state, name)]
+    runs = [state.runs[run] for run in rules.own_unfinished(state, name)]
     times = [run.nominal_time_ms or 0 for run in runs]
     return _of_runs(Order(name, min(times), max(times), 0, ""), (), runs) if runs else None
 
