@@ -95,7 +95,14 @@ def _decided(result):
 
 
 def _indexes(state):
-    return derived(state) | {"held": held_in(state), "leases": state.leases, "strays": state.strays}
+    extras, keyed = state.extras, state.keyed
+    keys = {(run.job, run.origin.key) for run in state.runs.values()}
+    return derived(state) | {
+        "leases": (state.leases, state.strays, held_in(state)),
+        "extras": (extras.aged, extras.undone, extras.bytes.total),
+        "keys": {key: (keyed.names(*key), set(keyed.unfinished.get(key, ()))) for key in keys},
+        "reruns": {job: own.pending_reruns for job, own in state.run_indexes.items() if own.runs},
+    }
 
 
 def _copy_order(live, restored):
