@@ -4,6 +4,8 @@ The records give only the order of events and what users are shown. What a defin
 from the user who wrote it, and what ran comes from the handlers.
 """
 
+import json
+
 from tests.product_sim import site
 from tests.product_sim.definitions import nominal_times
 from tests.product_sim.model import ENDS, Life, Run
@@ -22,6 +24,7 @@ class History:
         self.lives = []
         self.requests = []  # that have no answer yet
         self.repairs = []  # every request for one
+        self.keyed_writes = []  # the triggers and cancellations by key that have succeeded
         self.starts = []  # calls of handlers
         self.paused_subscriptions = set()
         self._deliveries = set()
@@ -126,6 +129,8 @@ class History:
             return
         before, run.shown = run.shown, shown
         run.life.changed_index = self.index
+        if shown.origin.key and shown.payload != before.payload and self._replace(run):
+            return
         was_ended = str(before.state) in ENDS
         if shown.hand_retry_count != before.hand_retry_count or (
             was_ended and run.state not in ENDS
@@ -145,6 +150,18 @@ class History:
             self._tell("cancelled", run, shown.reason, before)
         if run.state in ENDS and not was_ended:
             self._end(run)
+
+    def _replace(self, run):
+        """Gives a keyed run the trigger whose payload it has. False if that is its own trigger."""
+        number = json.loads(run.shown.payload)["timer"]
+        if number == json.loads(run.request.payload)["timer"]:
+            return False
+        asked = self.asked(run.name, "trigger")
+        run.request = next((each for each in asked if each.payload == run.shown.payload), None)
+        assert run.request, f"nobody replaced {run}"
+        run.definition = run.life.definition
+        self._tell("replaced", run, run.request.request_id)
+        return True
 
     def _create(self, shown):
         child, life = shown.origin.child, self._lives[shown.job]

@@ -18,9 +18,10 @@ from tests.product_sim.checks.requests import JobChanges, Refusals, Reschedules,
 from tests.product_sim.checks.schedules import Schedules
 from tests.product_sim.checks.sharing import Sharing
 from tests.product_sim.checks.teams import Privacy
+from tests.product_sim.checks.timers import Timers
 
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
-    *(PartialRuns, Stops, Repairs, Notifications, Silences, DroppedRuns),
+    *(PartialRuns, Stops, Repairs, Notifications, Silences, DroppedRuns, Timers),
 )

@@ -47,6 +47,9 @@ class Check:
     def rescheduled(self, run):
         """A triggered run has a new due time."""
 
+    def replaced(self, run):
+        """Another trigger with its key has become the run's `request`."""
+
     def released(self, run):
         """It no longer waits for its needs."""
 

@@ -4,6 +4,7 @@ from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.executions import part_names, period_of
 from tests.product_sim.checks.requests import names_job
+from tests.product_sim.checks.timers import cancels
 from tests.product_sim.model import ms
 
 
@@ -125,6 +126,8 @@ class Cancellations(Check):
             assert is_cut_short or any(map(_is_lost, run.children)), f"nobody cancelled {run}"
 
     def _is_asked(self, run, before):
+        if any(cancels(each, run) for each in self.history.asked(run.name, "cancel_by_key")):
+            return True
         return any(
             run.name in request.names
             if request.method == "cancel_runs"

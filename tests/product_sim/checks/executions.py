@@ -25,6 +25,9 @@ class Executions(Check):
             given = getattr(run.request, "params", None) or {}
             self._values[run] = _defaults(run.definition) | given
 
+    def replaced(self, run):
+        self.created(run)
+
     def assigned(self, run):
         """pausing.md, and "Overlapping runs" in schedules.md."""
         assert not run.is_held, f"{run} was assigned during a hold"

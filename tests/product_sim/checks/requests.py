@@ -86,7 +86,8 @@ class Triggers(Check):
             count = self._created[request, request.name]
             error = request.error  # the run may be gone by the time of the reply
             is_open = error and (error.may_have_taken_effect or error.reason == "RUN_NOT_FOUND")
-            assert count == (request.error is None) or is_open, f"a trigger created {count} runs"
+            is_new = error is None and not (request.reply.replaced or request.reply.kept)
+            assert count == is_new or is_open, f"a trigger created {count} runs"
         elif request.method == "trigger_many":
             for job, wanted in Counter(request.triggers).items():
                 assert self._created[request, job] <= wanted, f"{job} was triggered too often"

@@ -1,0 +1,118 @@
+"""timers.md: keys behave like a dictionary from job and key to the newest run.
+
+A run's `request` is its last setting. `Executions` checks that the handler gets that input, not
+early and not after a cancellation, and `Progress` that the run ends.
+"""
+
+from collections import Counter
+
+from tests.product_sim.checks.check import Check
+
+
+def cancels(request, run):
+    """Whether a call of `cancel_by_key` names a run's job and key."""
+    keys = [request.keys] if isinstance(request.keys, str) else request.keys
+    return request.job == run.life.name and getattr(run.request, "key", None) in keys
+
+
+class Timers(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._newest = {}  # by job and key
+        self._replaceable = {}  # the same, until the run is assigned or ends
+        self._effects = {}  # by trigger: its run's name, and whether it replaced that run
+        self._allowed = {}  # by open request: the answers that were true at some time during it
+        self._doomed = {}  # by open cancellation: the runs that it has yet to cancel
+        sim.timer_counts = self._counts = Counter()
+
+    def sent(self, request):
+        if request.method == "cancel_by_key":
+            runs = (run for run in self.history.runs.values() if cancels(request, run))
+            self._doomed[request] = {
+                run for run in runs if not (run.shown.end_index or run.shown.cancel_requested)
+            }
+        elif getattr(request, "key", None):
+            self._allowed[request] = set()
+            self._note_answers()
+
+    def created(self, run):
+        if place := _place(run):
+            assert place not in self._replaceable, f"{run} did not replace the waiting run"
+            self._counts["superseded"] += place in self._newest
+            self._newest[place] = self._replaceable[place] = run
+            self._took_effect(run, is_replaced=False)
+
+    def replaced(self, run):
+        request = run.request
+        assert self._replaceable.get(_place(run)) is run, f"{run} was not replaceable"
+        assert not request.keep_existing, f"{run} was not kept"
+        set_ms = run.shown.due_time_ms - (request.delay or 0) * 1_000
+        assert abs(set_ms - self.history.time_ms) <= 1, f"{run} has a wrong due time"
+        assert run.shown.template.description == run.definition.description, f"{run} is outdated"
+        self._counts["replaced"] += 1
+        self._took_effect(run, is_replaced=True)
+
+    def assigned(self, run):
+        if self._replaceable.get(_place(run)) is run:
+            del self._replaceable[_place(run)]
+
+    def cancelled(self, run, before):
+        for runs in self._doomed.values():
+            self._counts["cancelled"] += run in runs
+            runs.discard(run)
+
+    def ended(self, run):
+        self.assigned(run)
+        for runs in self._doomed.values():
+            runs.discard(run)
+
+    def retried(self, run, before, previous_definition):
+        if before.end_index and (place := _place(run)) and self._newest.get(place) is not run:
+            asked = self.history.asked(run.name, "retry_runs")
+            assert any(run.name in each.names for each in asked), f"{run} was superseded"
+
+    def evicted(self, run):
+        if self._newest.get(_place(run)) is run:
+            del self._newest[_place(run)]
+            self._counts["evicted"] += 1
+            self._note_answers()
+
+    def answered(self, request):
+        allowed, doomed = self._allowed.pop(request, None), self._doomed.pop(request, None)
+        reply, error = request.reply, request.error
+        if allowed is None and doomed is None:
+            return
+        if request.method == "get_by_key":
+            if reply or error.reason == "RUN_NOT_FOUND":
+                assert (reply and reply.name) in allowed, f"got {reply}, not one of {allowed}"
+        elif error:
+            is_open = error.may_have_taken_effect or error.reason == "RUN_NOT_FOUND"
+            assert is_open or request not in self._effects, "a refused trigger took effect"
+        else:
+            self.history.keyed_writes.append(request)
+            if request.method == "cancel_by_key":
+                assert not doomed, f"{doomed} were not cancelled"
+            elif reply.kept:
+                assert request.keep_existing, f"{reply.name} was kept"
+                assert reply.name in allowed, f"{reply.name} was not waiting"
+            else:
+                effect = self._effects.get(request)
+                assert effect == (reply.name, reply.replaced), f"the trigger's effect was {effect}"
+
+    def _took_effect(self, run, *, is_replaced):
+        assert run.request not in self._effects, f"the trigger of {run} took effect twice"
+        self._effects[run.request] = run.name, is_replaced
+        self._note_answers()
+
+    def _note_answers(self):
+        for request, allowed in self._allowed.items():
+            if request.method == "get_by_key":
+                run = self._newest.get((request.job, request.key))
+            else:
+                run = self._replaceable.get((request.name, request.key))
+            allowed.add(run and run.name)
+
+
+def _place(run):
+    key = getattr(run.request, "key", None)
+    return key and (run.life.name, key)
