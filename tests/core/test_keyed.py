@@ -7,7 +7,7 @@ from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, After, ByteLimits, Condition, FanOut, Overlap, RunState
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import keyed
+from tocsin_node.core.rules import backfill, keyed, needs, reruns
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 
@@ -141,3 +141,15 @@ def test_only_the_parent_has_the_key_and_it_is_not_replaced_once_started(m):
     assert [run.origin.key for run in m.state.runs.values()] == ["k", "", ""]
     assert m.done(timer(m)).name != parent
     assert m.done(cancel(m)).total == 2
+
+
+def test_rules_about_scheduled_runs_read_no_pending_timer(m, monkeypatch):
+    m.create(job := "default/both")
+    m.due(name=job)
+    (scheduled,) = m.runs(job)
+    name = m.done(replace(timer(m, delay_ms=DAY_MS), name=job)).name
+    with monkeypatch.context() as patch:
+        patch.delitem(m.state.runs, name)  # Reading it now raises.
+        assert list(m.state.ordinary_runs(job)) == [scheduled]
+        assert not backfill.unfinished(m.state, job)
+        assert not [*needs.waiting_runs(m.state, job), *reruns.unfinished(m.state, 1, job)]

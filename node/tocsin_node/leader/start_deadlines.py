@@ -7,13 +7,13 @@ refuses to end a run that was granted meanwhile. A new leader rebuilds the timer
 from __future__ import annotations
 
 import asyncio
-import heapq
 import logging
 from collections.abc import Iterator
 
 from tocsin_node.core.command import Lapse
 from tocsin_node.core.result import HALTED, Reason, Rejected
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.store.pruned_heap import PrunedHeap
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
@@ -34,7 +34,7 @@ class Deadlines(LeaderLoop):
         super().__init__("deadlines")
         self._replica = replica
         # heap of (deadline, run); some runs may have started since
-        self._due: list[tuple[int, str]] = []
+        self._due = PrunedHeap[tuple[int, str]](self._is_current, distinct=True)
         self._inherited: Iterator[str] | None = None  # waiting runs from earlier terms
         # Runs for which the `Lapse` command that ends them has been proposed. Do not iterate over
         # this set: its order is not deterministic.
@@ -43,7 +43,7 @@ class Deadlines(LeaderLoop):
 
     def _on_start(self) -> None:
         """Resets the timers. The first pass loads the waiting runs from the state."""
-        self._due.clear()
+        self._due = PrunedHeap(self._is_current, distinct=True)
         self._ending.clear()
         self._inherited = iter(list(self._replica.state.waiting))
 
@@ -56,20 +56,20 @@ class Deadlines(LeaderLoop):
                 if run.template.start_deadline_ms is not None:
                     self._watch(run.name)
 
+    def _deadline_ms(self, name: str) -> int | None:
+        run = self._replica.state.runs.get(name)
+        return None if run is None else rules.deadline_ms(self._replica.state, run)
+
+    def _is_current(self, item: tuple[int, str]) -> bool:
+        return self._deadline_ms(item[1]) == item[0]
+
     def _watch(self, name: str) -> None:
-        state = self._replica.state
-        run = state.runs.get(name)
-        deadline_ms = None if run is None else rules.deadline_ms(state, run)
-        if deadline_ms is not None:
-            heapq.heappush(self._due, (deadline_ms, name))
-            if self._due[0] == (deadline_ms, name):
-                self._wake.set()
-            # Rebuild the heap when it is mostly outdated. The item of a cancelled run would
+        if (deadline_ms := self._deadline_ms(name)) is not None:
+            # Give the heap a size at which to drop outdated items. That of a cancelled run would
             # otherwise stay until its deadline, which can be a year ahead.
-            if len(self._due) > 2 * len(state.waiting) + BATCH_MAX:
-                live = {each for _, each in self._due if each in state.waiting}
-                current = ((rules.deadline_ms(state, state.runs[each]), each) for each in live)
-                self._due = sorted((ms, each) for ms, each in current if ms is not None)
+            self._due.push((deadline_ms, name), 2 * len(self._replica.state.waiting) + BATCH_MAX)
+            if self._due.first() == (deadline_ms, name):
+                self._wake.set()
 
     async def _pass(self) -> None:
         """Proposes to end the overdue runs, or sleeps until the next deadline."""
@@ -84,16 +84,16 @@ class Deadlines(LeaderLoop):
             await time_slice.pause()
             return
         sleep_ms = None
-        if self._due:
-            sleep_ms = self._due[0][0] + 1 - self._replica.clock.now_ms()
+        if first := self._due.first():
+            sleep_ms = first[0] + 1 - self._replica.clock.now_ms()
             sleep_ms = max(1, min(sleep_ms, SLEEP_MS_MAX))
         await self._wake.wait(sleep_ms)
 
     async def _overdue(self, time_slice: TimeSlice) -> list[str]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         found: dict[str, None] = {}
-        while self._due and self._due[0][0] < now_ms and len(found) < BATCH_MAX:
-            _, name = heapq.heappop(self._due)
+        while (first := self._due.first()) and first[0] < now_ms and len(found) < BATCH_MAX:
+            _, name = self._due.pop()
             run = state.runs.get(name)
             late = run is not None and rules.past_deadline(state, run, now_ms=now_ms)
             if late and name not in self._ending and not state.moves.halts(name):

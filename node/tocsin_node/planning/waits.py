@@ -67,7 +67,7 @@ class _Work:
         self._state, self._job = state, job
         self._single: dict[int | None, list[Run]] = {}  # by nominal time
         self._covering: list[Run] = []
-        for name in (*state.pending.get(job.name, ()), *state.active.get(job.name, ())):
+        for name in (*state.untriggered.get(job.name, ()), *state.active.get(job.name, ())):
             run = state.runs[name]
             if run.origin.cause not in SCHEDULED_CAUSES:
                 continue

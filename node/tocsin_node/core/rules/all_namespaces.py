@@ -110,7 +110,8 @@ def _queues(state: State, name: str) -> Iterator[tuple[str, str]]:
     """
     current = state.jobs[name].template.queue
     yield current, "give the subscription another"
-    runs = (run for run in state.ordinary_runs(name) if not run.stage.extra)
+    pending = map(state.runs.__getitem__, state.pending.get(name, ()))
+    runs = (run for run in (*state.ordinary_runs(name), *pending) if not run.stage.extra)
     earlier = {run.template.queue for run in runs if run.state is not RunState.SUCCEEDED}
     for queue in sorted(earlier - {current}):
         yield queue, "first resend its undelivered events with tocsin run retry --current"

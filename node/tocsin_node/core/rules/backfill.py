@@ -96,7 +96,7 @@ def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | No
 
 def unfinished(state: State, name: str) -> list[str]:
     """The names of a job's unfinished backfill runs."""
-    names = (*state.pending.get(name, ()), *state.active.get(name, ()))
+    names = (*state.untriggered.get(name, ()), *state.active.get(name, ()))
     return [run for run in names if state.runs[run].cause is Cause.BACKFILL]
 
 

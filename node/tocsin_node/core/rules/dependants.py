@@ -133,7 +133,7 @@ def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) 
     """Creates a repair's run for each inherited time that is still unsuccessful and has none."""
     if (job := state.job(name)) is None:
         return
-    unfinished = (*state.pending.get(name, ()), *state.active.get(name, ()))
+    unfinished = (*state.untriggered.get(name, ()), *state.active.get(name, ()))
     busy = {
         run.origin.inherited.nominal_time_ms
         for run in map(state.runs.__getitem__, unfinished)

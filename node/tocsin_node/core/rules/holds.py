@@ -10,7 +10,7 @@ Callers first test whether it is empty, so a cluster without pauses does no extr
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
@@ -62,10 +62,14 @@ def is_held(state: State, run: Run) -> bool:
     return run.origin.cause is not Cause.TRIGGER or run.origin.create_index < pause.hold_index
 
 
-def held_runs(state: State, job: str) -> Iterator[Run]:
-    """Yields the waiting runs that a job's pause keeps from starting, in no defined order."""
-    if is_holding(state, job):
-        for name in chain(state.pending.get(job, ()), state.active.get(job, ())):
+def held_runs(state: State, job: str, most: int = 2_000) -> Iterator[Run]:
+    """Yields waiting runs that a job's pause keeps from starting, in no defined order.
+
+    It looks for triggered runs only among the first `most` pending ones, so rules must not use it.
+    """
+    if is_holding(state, job) and (own := state.run_indexes.get(job)) is not None:
+        triggered = (name for name in islice(own.pending, most) if name not in own.untriggered)
+        for name in chain(own.untriggered, triggered, own.active):
             run = state.runs[name]
             if is_held(state, run) and has_waiting_work(state, run):
                 yield run

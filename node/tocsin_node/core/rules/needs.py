@@ -110,7 +110,7 @@ def _has_changed(state: State, times: NeededTimes, seen_index: int) -> bool:
         return run.revision > seen_index
 
     failed = takewhile(lambda name: state.runs[name].end_index > seen_index, reversed(own.failed))
-    runs = map(state.runs.__getitem__, chain(own.pending, own.active, failed))
+    runs = map(state.runs.__getitem__, chain(own.untriggered, own.active, failed))
     return any(
         run.cause in SCHEDULED_CAUSES
         and (run.covers_to_ms or 0) > times.after_ms
@@ -121,7 +121,7 @@ def _has_changed(state: State, times: NeededTimes, seen_index: int) -> bool:
 
 def waiting_runs(state: State, job: str) -> Iterator[Run]:
     """The runs of a job that wait for their needs."""
-    runs = map(state.runs.__getitem__, state.pending.get(job, ()))
+    runs = map(state.runs.__getitem__, state.untriggered.get(job, ()))
     return (run for run in runs if run.awaits_needs)
 
 

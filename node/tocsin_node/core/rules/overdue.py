@@ -145,8 +145,10 @@ def _unfinished(state: State, job: Job) -> Iterator[Run]:
     """Yields the job's unfinished runs to which `finish_within` applies, oldest first."""
     if (own := state.run_indexes.get(job.name)) is None or not job.template.finish_within_ms:
         return
-    names: Iterable[str] = islice(own.runs, len(own.done) + len(own.failed) + _SEARCHED_MAX)
-    if job.name in state.extras.undone:  # `own.runs` may begin with very many finished runs
+    undone_count = len(state.extras.undone_of(job.name))
+    finished_count = len(own.done) + len(own.failed) + undone_count
+    names: Iterable[str] = islice(own.runs, finished_count + _SEARCHED_MAX)
+    if undone_count > len(own.pending):  # Either can be very many, so avoid the larger.
         names = in_creation_order(state, (*own.active, *own.pending))[:_SEARCHED_MAX]
     for name in names:
         run = state.runs[name]

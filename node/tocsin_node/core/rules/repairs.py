@@ -108,7 +108,7 @@ def _has_stale_work(state: State, part: RerunJob, run: Run) -> bool:
 
 
 def _unfinished(state: State, job: str) -> list[Run]:
-    names = (*state.pending.get(job, ()), *state.active.get(job, ()))
+    names = (*state.untriggered.get(job, ()), *state.active.get(job, ()))
     return [run for run in map(state.runs.__getitem__, names) if run.cause in SCHEDULED_CAUSES]
 
 
@@ -119,7 +119,7 @@ def room(state: State, part: RerunJob) -> int:
     upstream runs failed again would use it up, and the repair would never reach the remaining
     times.
     """
-    names = (*state.active.get(part.job, ()), *state.pending.get(part.job, ()))
+    names = (*state.active.get(part.job, ()), *state.untriggered.get(part.job, ()))
     ready = (
         run
         for run in map(state.runs.__getitem__, names)

@@ -90,7 +90,7 @@ def _with_unfinished_runs(state: State, records: list[Rerun]) -> dict[int, bool]
     """Maps the id of each record with unfinished runs to whether one waits for its needs."""
     waits: dict[int, bool] = {}
     for job in dict.fromkeys(part.job for each in records for part in each.jobs):
-        for name in (*state.pending.get(job, ()), *state.active.get(job, ())):
+        for name in (*state.untriggered.get(job, ()), *state.active.get(job, ())):
             if id_ := (run := state.runs[name]).origin.rerun:
                 waits[id_] = waits.get(id_) or run.awaits_needs
     return waits
@@ -122,7 +122,7 @@ def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int
 
 def unfinished(state: State, change: int, job: str) -> Iterator[Run]:
     """The unfinished runs of a job that belong to the `--downstream` backfill with id `change`."""
-    names = (*state.pending.get(job, ()), *state.active.get(job, ()))
+    names = (*state.untriggered.get(job, ()), *state.active.get(job, ()))
     return (run for run in map(state.runs.__getitem__, names) if run.origin.rerun == change)
 
 

@@ -28,6 +28,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.store.usage import without_output
 
 _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
+_TRIGGER = Cause.TRIGGER
 _SUCCEEDED = RunState.SUCCEEDED
 
 
@@ -260,6 +261,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     own.namespace.waiting += 1
     own.pending = added(own.pending, name) if own.pending else alone
     origin = run.origin
+    if origin.cause is not _TRIGGER:
+        own.untriggered = added(own.untriggered, name) if own.untriggered else alone
     if stage.hand_retry_count or origin.cause is _BACKFILL:
         own.pending_reruns += run.is_rerun
     if (
@@ -282,12 +285,14 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
     if own.pending_reruns:
         own.pending_reruns -= run.is_rerun
     if len(own.pending) == 1:
-        own.pending = own.scheduled = ()
+        own.pending = own.scheduled = own.untriggered = ()
         own.deferred = None
         if own.shuffled:
             own.shuffled = False
     else:
         own.pending, own.scheduled = without(own.pending, name), without(own.scheduled, name)
+        if own.untriggered:
+            own.untriggered = without(own.untriggered, name)
         if own.deferred is not None and run.origin.is_deferred:
             own.deferred.remove(run.origin.due_time_ms)
 

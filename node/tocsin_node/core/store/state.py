@@ -14,6 +14,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import TypeVar
 
+from tocsin_node.core import schemas
 from tocsin_node.core.cluster_records import Alarm, Restored, Term, TimeBase
 from tocsin_node.core.command import Decision
 from tocsin_node.core.incidents import OpenIncidents
@@ -197,6 +198,7 @@ class State:
         "tombstones",
         "transfers",
         "tzdata",
+        "untriggered",
         "usage",
         "versions",
         "waiting",
@@ -289,6 +291,7 @@ class State:
         self.runs_by_job = _ByJob(self.run_indexes, "runs")
         self.active = _ByJob(self.run_indexes, "active")
         self.pending = _ByJob(self.run_indexes, "pending")
+        self.untriggered = _ByJob(self.run_indexes, "untriggered")
         self.waiting: dict[str, RunIndex] = keep_hashes({})  # runs in PENDING or RETRY_WAIT
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
@@ -411,11 +414,15 @@ class State:
         return [*self.waiting, *self.leases]
 
     def ordinary_runs(self, job: str) -> Iterator[Run]:
-        """A job's runs in no defined order, without the undone extra ones, which can be many."""
+        """A job's runs in no defined order, without two kinds of which there can be very many.
+
+        Those are undone extra runs and, from schema 8, pending triggered runs.
+        """
         names: Iterable[str] = self.runs_by_job.get(job, ())
-        if job in self.extras.undone:
+        if names and self.schema >= schemas.TIMERS:
             own = self.run_indexes[job]
-            names = chain(own.failed, own.done, own.active, own.pending)
+            if job in self.extras.undone or len(own.untriggered) < len(own.pending):
+                names = chain(own.failed, own.done, own.active, own.untriggered)
         return map(self.runs.__getitem__, names)
 
     def used_queues(self) -> Iterator[str]:

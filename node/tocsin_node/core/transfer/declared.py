@@ -226,6 +226,7 @@ FIELDS = {
     "transfers.pieces": LOCAL,
     "transfers.purging": DERIVED,
     "tzdata": LOCAL,  # a new shard starts with the home shard's tzdata release
+    "untriggered": DERIVED,
     "usage": DERIVED,  # except for the lists of eviction candidates, which are LOCAL
     "versions": MOVED,
     "waiting": DERIVED,

@@ -82,7 +82,9 @@ async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: flo
     anonymous = replace(key, id="")
     names = [*state.pending.get(job, ()), *state.active.get(job, ())]
     running = _running_parents(state, job)
-    await _cancel(replica, [name for name in names if name not in running], anonymous, timeout)
+    if running:
+        names = [name for name in names if name not in running]
+    await _cancel(replica, names, anonymous, timeout)
     for name in sorted(running):
         if _is_dropped(replica, name):
             await replica.execute(EndChildren((name,), state.index, SKIPPED), timeout=timeout)
