@@ -79,7 +79,7 @@ class Api:
         query = {"watch": "true", "labelSelector": selector, "timeoutSeconds": str(WATCH_S)}
         return Stream(self._open("GET", resource, query, None, WATCH_S + REQUEST_TIMEOUT))
 
-    def open_log(self, pod: str, container: str, since: str, *, follow: bool) -> Stream:
+    def follow_log(self, pod: str, container: str, since: str, *, follow: bool = True) -> Stream:
         """Opens a container's log. Each line starts with its time."""
         query = {"container": container, "follow": str(follow).lower(), "timestamps": "true"}
         if since:

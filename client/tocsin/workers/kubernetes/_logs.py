@@ -117,7 +117,7 @@ class _Follower(threading.Thread):
 
     def _copy(self, *, is_final: bool) -> None:
         follow = not self._error
-        self._stream = self._api.open_log(self._pod, self.container, self._since, follow=follow)
+        self._stream = self._api.follow_log(self._pod, self.container, self._since, follow=follow)
         if self._abandoned:
             self._stream.interrupt()
         resumed, repeated = self._since, self._copied
