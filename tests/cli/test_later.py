@@ -19,7 +19,9 @@ def test_trigger_passes_the_time_and_prints_it(tocsin, client, option, value, wh
     calls = []
 
     def trigger(name, **options):
-        calls.append({key: value for key, value in options.items() if value not in (None, {})})
+        calls.append(
+            {key: value for key, value in options.items() if value not in (None, {}, False)}
+        )
         return make_run()
 
     client.trigger = trigger

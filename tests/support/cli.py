@@ -262,7 +262,7 @@ class FakeClient:
     def trigger(
         self, name: str, *, payload: bytes | None = None, request_id: str | None = None, **when: Any
     ) -> Run:
-        when = {key: value for key, value in when.items() if value not in (None, {})}
+        when = {key: value for key, value in when.items() if value not in (None, {}, False)}
         self._note("trigger", name, payload=payload, request_id=request_id, **when)
         return make_run(f"{self._full(name)}/manual-{request_id}", state=RunState.PENDING)
 

@@ -1,0 +1,32 @@
+"""The product simulation's dictionary of keys catches bugs in their rules."""
+
+from functools import partial
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.product_sim.simulation import play
+from tests.product_sim.test_timers import with_timers
+from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core.rules import jobs, keyed
+
+MUTATIONS = (
+    Mutation("nothing is replaced", keyed.replaceable, "run.stage.last_token", "True"),
+    Mutation(
+        "a replacement is not stored", keyed.replace_run, "put_rescheduled(state, run)", "pass"
+    ),
+    Mutation("a kept run is replaced", jobs.trigger_job, "command.keep_existing", "False"),
+    Mutation("only the newest run is cancelled", keyed.cancel_key, "get, older)", "get, ())"),
+    Mutation(
+        "a repeat cancels again",
+        keyed.cancel_key,
+        "checks.remember(state, request, subject)",
+        "pass",
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    check = seeds(partial(play, script=with_timers), 60)
+    assert_caught(mutation, caplog, default=check, failures=Violation)
