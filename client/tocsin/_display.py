@@ -123,3 +123,8 @@ def covering(runs: int, times: int) -> str:
 def params_text(params: Mapping[str, str]) -> str:
     """A run's parameters on one line, as in `day=2027-03-01 region=eu`."""
     return " ".join(f"{name}={value}" for name, value in sorted(params.items()))
+
+
+def with_later(count: int, deferred: int) -> str:
+    """A number of runs, with how many of them were triggered for a later time."""
+    return f"{count} ({deferred} for later)" if deferred else str(count)

@@ -29,6 +29,7 @@ BUILT_BY_HAND = {
     *(access.AccessPolicy, access.IssuedToken, types.Applied, types.Backup, types.ExportPage),
     *(types.ItemResult, types.JobResult, types.Need, types.RunChanges, types.Trigger),
     types.WideChange,
+    types.RunUpdate,
 }
 each_type = pytest.mark.parametrize("kind", READ, ids=lambda kind: kind.__name__)
 

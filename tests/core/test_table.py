@@ -164,6 +164,7 @@ BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
+UpdateRuns, without an edit        | = | = | = | = | = | = | = | =
 CancelKey, another key             | = | = | = | = | = | = | = | =
 DismissFailures                    | = | = | = | = | = | = | = | =
 BeginRepair, of no time            | = | = | = | = | = | = | = | =
@@ -579,6 +580,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
     "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
+    "UpdateRuns, without an edit": lambda m: c.UpdateRuns(m.request(), NAME, (FIRST,), last=True),
     "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
     "DismissFailures": lambda m: c.DismissFailures(m.request(), NAME, None, None),
     "BeginRepair, of no time": lambda m: c.BeginRepair(

@@ -151,6 +151,8 @@ def _create_again(s, job):
 
 def _edit(s, job, **changes):
     s.apply(s.definition(s.key(), job.name, replace(job.spec, **changes)))
+    if s.state.schema >= c.UpdateRuns.schema and s.chance(0.5):
+        s.apply(c.UpdateRuns(s.key(), job.name, _runs(s, job), last=True))
     s.apply(c.MoveRuns(s.key(), _runs(s, job)))
 
 

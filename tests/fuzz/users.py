@@ -147,6 +147,18 @@ def cancel_key(s):
 def reschedule(s):
     for name in s.some((name for name in s.state.runs if "/manual-" in name), 2):
         s.apply(c.RescheduleRun(s.key(), name, s.pick(0, MINUTE_MS), 0))
+    for name in s.some((name for name in s.state.waiting if s.state.runs[name].attempts), 2):
+        s.apply(c.RescheduleRun(s.key(), name, 0, 0))
+
+
+def update_runs(s):
+    """Two batches of one request, with runs in any state."""
+    old = (run.job for run in s.state.runs.values() if run.version != s.state.jobs[run.job].version)
+    for job in s.some(old, 1) if s.state.schema >= c.UpdateRuns.schema else ():
+        key = s.key()
+        for _ in range(2):
+            names = s.some((name for name, run in s.state.runs.items() if run.job == job), 12)
+            s.apply(c.UpdateRuns(key, job, tuple(names), last=s.chance(0.3)))
 
 
 def change_runs(s):
@@ -263,6 +275,7 @@ ACTIONS = {
     trigger: 5,
     reschedule: 0.5,
     cancel_key: 0.5,
+    update_runs: 1,
     change_runs: 3,
     sweep: 1,
     repeat: 1,

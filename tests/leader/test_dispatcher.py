@@ -354,7 +354,10 @@ async def test_it_says_why_a_run_waits() -> None:
         worker.credit(1)
         (item,) = await worker.take()
         assert said(first) == ""
-        assert said(second) == f"waits for run {first} of the same job to end"
+        assert said(second) == (
+            f"waits for run {first} of the same job to end; "
+            "to let triggered runs overlap, set overlap: allow"
+        )
         await worker.succeed(item.lease)
         assert said(first) == ""
         await asyncio.sleep(0.1)

@@ -85,6 +85,7 @@ def commands_about_a(change):
         c.RetryRuns(KEY, ("b/job/x", RUN)),
         c.MoveRuns(KEY, ("b/job/x", RUN)),
         c.RescheduleRun(KEY, RUN, 0, 0),
+        c.UpdateRuns(KEY, JOB, (), last=True),
         c.CancelKey(KEY, JOB, "order-7", ""),
         c.SweepRuns(KEY, False, ("b/job/x", RUN), "", True),
         c.ReleaseRuns((RUN,), 1, ()),

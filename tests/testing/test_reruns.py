@@ -119,7 +119,7 @@ async def purge():
         ("all", [Param("days", default=7), OLD[1]]),
         ("30", [Param("days", default=7, maximum=10), OLD[1]]),
         ("30", [OLD[0], Param("stage", choices=["test"], default="test")]),
-        ("30", [*OLD, Param("limit", default=5)]),  # it would replace the run's argument
+        ("30", [*OLD, Param("limit", default=5, maximum=8)]),  # the run's argument is above it
     ],
 )
 async def test_a_run_cannot_take_a_definition_that_refuses_its_values(purge, days, new):
@@ -133,10 +133,10 @@ async def test_a_run_cannot_take_a_definition_that_refuses_its_values(purge, day
 
 
 async def test_values_that_the_new_definition_allows_arrive_with_its_types(purge):
-    await purge.start(OLD, params={"days": "30"}, args={"limit": 5})
+    await purge.start(OLD, params={"days": "30"}, args={"limit": 9})
     await purge.define([Param("days", default=7), OLD[1], Param("limit", default=5)])
     assert (await purge.retry()).ok
-    assert purge.seen == [{"days": 30, "stage": "test", "limit": 5}]
+    assert purge.seen == [{"days": 30, "stage": "test", "limit": 9}]
 
 
 async def test_a_waiting_run_is_not_moved_to_a_definition_that_refuses_its_values(purge):

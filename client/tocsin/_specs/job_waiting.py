@@ -74,10 +74,10 @@ class WaitingRuns:
             return ""
         advice = "change the function so that it accepts them, with a default or the old field"
         job = self._declared.get(run.job)
-        if job is not None and _fits_with_args(function, run, job):
+        if job is not None and not run.attempts and _fits_with_args(function, run, job):
             advice += (
                 ", or add the job's args to each, which keeps its time: "
-                "tocsin run cancel RUN && tocsin run retry RUN --current"
+                f"tocsin job move-runs {run.job} --current"
             )
         return f"{problem}; {advice}"
 

@@ -15,7 +15,7 @@ from tocsin.cli._values import DURATION, INSTANT, usage_errors
 
 @click.command(short_help="Move a delayed run, or start it now.")
 @click.argument("name", metavar="RUN", shell_complete=_complete.jobs_and_runs)
-@click.option("--now", is_flag=True, help="Make the run due now.")
+@click.option("--now", is_flag=True, help="Make the run due now, or end its backoff.")
 @click.option(
     "--at", type=INSTANT, metavar="TIME", help="Run at this time, such as 2026-11-29T07:00Z."
 )
@@ -30,7 +30,8 @@ def reschedule(
 ) -> None:
     """Change when a triggered run is due. It keeps its name and arguments.
 
-    A run that has started or finished is refused. A hold on its job still applies.
+    --now also starts the next attempt of any run that waits for a retry. Otherwise, a run that has
+    started or finished is refused. A hold on its job still applies.
 
     \b
     Examples:
@@ -47,7 +48,10 @@ def reschedule(
 
     def show() -> None:
         assert run.due_time is not None
-        click.echo(f"{run.name} is due at {shown_instant(run.due_time)}")
+        if run.attempts:
+            click.echo(f"the next attempt of {run.name} is due now")
+        else:
+            click.echo(f"{run.name} is due at {shown_instant(run.due_time)}")
         if now and run.state_reason:
             _output.note(f"note: {run.state_reason}")
 

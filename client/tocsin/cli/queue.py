@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from tocsin._display import with_later
 from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json
@@ -98,6 +99,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     def list_(settings: Settings, /, *, filter_: str, stale: bool) -> None:
         with settings.client() as client:
             found = list(client.list_queues(kind, filter_, stale_ok=stale))
+        later = Column[Queue]("LATER", lambda queue: str(queue.deferred_run_count), right=True)
         _output.show_list(
             settings,
             found,
@@ -106,6 +108,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
                 Column("STATE", _shown_state),
                 Column("LEASED", _shown_held, right=True),
                 Column("WAITING", lambda queue: str(queue.waiting_run_count), right=True),
+                *([later] if any(queue.deferred_run_count for queue in found) else []),
                 Column("RATE", lambda queue: _shown_rate(queue.rate_limit)),
                 *(
                     [Column[Queue]("WORKERS", lambda queue: str(queue.worker_count), right=True)]
@@ -301,7 +304,7 @@ def _print(found: Queue) -> None:
             (noun, found.name),
             ("state", _shown_state(found)),
             ("leased", _shown_held(found)),
-            ("waiting", str(found.waiting_run_count)),
+            ("waiting", with_later(found.waiting_run_count, found.deferred_run_count)),
             ("rate", _shown_rate(found.rate_limit)),
             *([("workers", str(found.worker_count))] if found.kind is QueueKind.QUEUE else []),
             ("etag", str(found.etag) if found.etag else "-"),

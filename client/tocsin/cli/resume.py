@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from tocsin._display import with_later
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output, _plan
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -140,7 +141,8 @@ def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: boo
     for queue in queues:
         earlier = _earlier_pause(queue)
         when = f" at {shown_instant(earlier[0])}, when its earlier pause ends" if earlier else ""
-        yield f"resume queue {queue.name}{when}: {queue.waiting_run_count} waiting"
+        count = with_later(queue.waiting_run_count, queue.deferred_run_count)
+        yield f"resume queue {queue.name}{when}: {count} waiting"
     for each in waiting[:JOBS_SHOWN]:
         yield str(each)
         yield from _period_lines(each.periods)

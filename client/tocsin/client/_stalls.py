@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import datetime
 
 from tocsin import _convert
@@ -9,7 +10,7 @@ from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
-from tocsin.types import Job
+from tocsin.types import Job, RunUpdate
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender")
@@ -88,7 +89,7 @@ class StallCalls(ServiceCalls):
 
         Each keeps its name, its idempotency key and any payload of its trigger. As after
         `retry_runs`, it gets a full set of attempts and no start deadline. Its checkpoint is
-        discarded.
+        discarded. For any other change of the definition, use `update_runs`.
 
         Returns:
             The number of runs that were moved.
@@ -107,3 +108,43 @@ class StallCalls(ServiceCalls):
             count += done.moved_count
             if not done.has_more:
                 return count
+
+    async def update_runs(
+        self,
+        name: str,
+        *,
+        progress: Callable[[int], None] | None = None,
+        request_id: str | None = None,
+    ) -> RunUpdate:
+        """Gives a job's current definition to its waiting runs that have never started.
+
+        Each keeps its name, time, input and key, and its deadlines still count from its due time.
+        This is `tocsin job move-runs --current`. It continues across leader changes.
+
+        Args:
+            progress: Called with the number of runs changed so far during a long operation.
+                `Client` calls it on its background thread.
+
+        Raises:
+            NotFound: The job does not exist.
+            FailedPrecondition: `SCHEMA_TOO_OLD`, until every node runs 0.5.0 or later.
+
+        Example:
+            >>> client.update_runs("report").refused
+            {}
+        """
+        request = job_pb2.MoveRunsRequest(
+            name=name, request_id=request_id_or_new(request_id), current_definition=True
+        )
+        await self._require_fields(request)
+        while True:
+            done = await self._pool.call(lambda s: s.jobs.MoveRuns, request, within=self.timeout)
+            if not done.in_progress:
+                return RunUpdate(
+                    moved_count=done.moved_count,
+                    refused_count=done.refused_count,
+                    refused=dict(sorted(done.refused.items())),
+                    started_count=done.started_count,
+                )
+            if progress is not None:
+                progress(done.moved_count)

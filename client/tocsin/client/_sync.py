@@ -233,6 +233,7 @@ class Client:
     job_grid = _blocking(AsyncClient.job_grid)
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
+    update_runs = _blocking(AsyncClient.update_runs)
     dismiss_failures = _blocking(AsyncClient.dismiss_failures)
     get_demand = _blocking(AsyncClient.get_demand)
 

@@ -44,7 +44,7 @@ from tocsin.types._runs import (
     ExportPage,
 )
 from tocsin.types._repairs import JobRepair, Repair, RepairProblem
-from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
+from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
 from tocsin.types._queues import RateLimit, Queue
 from tocsin.types._occurrences import (
     Fire,
@@ -114,6 +114,7 @@ __all__ = [
     "RunCause",
     "RunChanges",
     "RunState",
+    "RunUpdate",
     "Trigger",
     "TzdataApplied",
     "TzdataMember",

@@ -132,3 +132,20 @@ class WideChange:
     matched_jobs: Mapping[str, int] = field(default_factory=dict)
     dropped_count: int = 0
     superseded_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunUpdate:
+    """The result of `Client.update_runs`.
+
+    Attributes:
+        moved_count: The number of runs that got the current definition.
+        refused_count: The number of runs that it cannot take. They are unchanged.
+        refused: The reason for each of the first 1,000 of them, by run name.
+        started_count: The waiting runs that are unchanged because they have started before.
+    """
+
+    moved_count: int
+    refused_count: int = 0
+    refused: Mapping[str, str] = field(default_factory=dict)
+    started_count: int = 0

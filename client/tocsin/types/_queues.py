@@ -43,6 +43,7 @@ class Queue:
             restore replaced, if it had an end.
         held_run_count: Output only. The number of leased runs.
         waiting_run_count: Output only. The number of runs that are waiting, for any reason.
+        deferred_run_count: Output only. How many of those were triggered for a later time.
         worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
     """
 
@@ -55,6 +56,7 @@ class Queue:
     pause_note: str = ""
     held_run_count: int = 0
     waiting_run_count: int = 0
+    deferred_run_count: int = 0
     worker_count: int = 0
     resume_time: datetime | None = None
     silent: bool = False

@@ -348,6 +348,7 @@ class JobServiceServicer(object):
     def MoveRuns(self, request, context):
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
         is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+        For any other change of the definition, see `MoveRunsRequest.current_definition`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

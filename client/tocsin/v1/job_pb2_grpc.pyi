@@ -113,6 +113,7 @@ class JobServiceStub:
     MoveRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+    For any other change of the definition, see `MoveRunsRequest.current_definition`.
     """
     DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
@@ -204,6 +205,7 @@ class JobServiceAsyncStub(JobServiceStub):
     MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+    For any other change of the definition, see `MoveRunsRequest.current_definition`.
     """
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
@@ -436,6 +438,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.MoveRunsResponse, _abc.Awaitable[_job_pb2.MoveRunsResponse]]:
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
         is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+        For any other change of the definition, see `MoveRunsRequest.current_definition`.
         """
 
     @_abc_1.abstractmethod

@@ -244,6 +244,26 @@ class GetOverviewResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class QueueDeferredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SCAN_TIME_FIELD_NUMBER: _builtins.int
     NAMESPACE_JOBS_FIELD_NUMBER: _builtins.int
     JOB_COUNT_FIELD_NUMBER: _builtins.int
@@ -260,6 +280,8 @@ class GetOverviewResponse(_message.Message):
     HOURS_FIELD_NUMBER: _builtins.int
     QUEUE_JOBS_FIELD_NUMBER: _builtins.int
     QUEUE_WAITING_FIELD_NUMBER: _builtins.int
+    DEFERRED_COUNT_FIELD_NUMBER: _builtins.int
+    QUEUE_DEFERRED_FIELD_NUMBER: _builtins.int
     job_count: _builtins.int
     """All jobs."""
     paused_count: _builtins.int
@@ -276,6 +298,8 @@ class GetOverviewResponse(_message.Message):
     """Jobs that have an alert."""
     dead_letter_count: _builtins.int
     """Runs that are kept as FAILED."""
+    deferred_count: _builtins.int
+    """The part of `waiting_count` that was triggered for a time that has not come."""
     @_builtins.property
     def scan_time(self) -> _timestamp_pb2.Timestamp:
         """Unset, like every other field, while the first scan is still running; call again."""
@@ -308,6 +332,10 @@ class GetOverviewResponse(_message.Message):
     def queue_waiting(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Waiting runs by queue, for the 1,000 largest."""
 
+    @_builtins.property
+    def queue_deferred(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The same by queue, for the 1,000 largest."""
+
     def __init__(
         self,
         *,
@@ -327,10 +355,12 @@ class GetOverviewResponse(_message.Message):
         hours: _abc.Iterable[Global___GetOverviewResponse.Hour] | None = ...,
         queue_jobs: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         queue_waiting: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        deferred_count: _builtins.int = ...,
+        queue_deferred: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert_count", b"alert_count", "alert_jobs", b"alert_jobs", "dead_letter_count", b"dead_letter_count", "failing_count", b"failing_count", "failures", b"failures", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert_count", b"alert_count", "alert_jobs", b"alert_jobs", "dead_letter_count", b"dead_letter_count", "deferred_count", b"deferred_count", "failing_count", b"failing_count", "failures", b"failures", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_deferred", b"queue_deferred", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

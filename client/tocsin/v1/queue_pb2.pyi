@@ -98,6 +98,7 @@ class Queue(_message.Message):
     PAUSE_NOTE_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
     WAITING_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    DEFERRED_RUN_COUNT_FIELD_NUMBER: _builtins.int
     WORKER_COUNT_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
@@ -124,6 +125,8 @@ class Queue(_message.Message):
     """Output only. The number of runs that are waiting for their due time, a retry, a worker or a
     limit.
     """
+    deferred_run_count: _builtins.int
+    """Output only. How many of those were triggered for a time that has not come."""
     worker_count: _builtins.int
     """Output only. The number of connected workers that serve the queue. 0 for a namespace."""
     silent: _builtins.bool
@@ -156,6 +159,7 @@ class Queue(_message.Message):
         pause_note: _builtins.str = ...,
         held_run_count: _builtins.int = ...,
         waiting_run_count: _builtins.int = ...,
+        deferred_run_count: _builtins.int = ...,
         worker_count: _builtins.int = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         silent: _builtins.bool = ...,
@@ -165,7 +169,7 @@ class Queue(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["earlier_resume_time", b"earlier_resume_time", "rate_limit", b"rate_limit", "resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_pause_note", b"earlier_pause_note", "earlier_resume_time", b"earlier_resume_time", "etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "silent", b"silent", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deferred_run_count", b"deferred_run_count", "earlier_pause_note", b"earlier_pause_note", "earlier_resume_time", b"earlier_resume_time", "etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "silent", b"silent", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -114,7 +114,8 @@ class RunServiceServicer(object):
     def RescheduleRun(self, request, context):
         """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
         and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-        or RUN_NOT_TRIGGERED. Needs command schema 7.
+        or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
+        of any run that waits for a retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -59,7 +59,8 @@ class RunServiceStub:
     RescheduleRun: _grpc.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]
     """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
     and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-    or RUN_NOT_TRIGGERED. Needs command schema 7.
+    or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
+    of any run that waits for a retry.
     """
     WatchRuns: _grpc.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]
     """Streams matching runs as they change. A watch can resume from a revision."""
@@ -94,7 +95,8 @@ class RunServiceAsyncStub(RunServiceStub):
     RescheduleRun: _aio.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]  # type: ignore[assignment]
     """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
     and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-    or RUN_NOT_TRIGGERED. Needs command schema 7.
+    or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
+    of any run that waits for a retry.
     """
     WatchRuns: _aio.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]  # type: ignore[assignment]
     """Streams matching runs as they change. A watch can resume from a revision."""
@@ -156,7 +158,8 @@ class RunServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_run_pb2.RescheduleRunResponse, _abc.Awaitable[_run_pb2.RescheduleRunResponse]]:
         """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
         and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-        or RUN_NOT_TRIGGERED. Needs command schema 7.
+        or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
+        of any run that waits for a retry.
         """
 
     @_abc_1.abstractmethod

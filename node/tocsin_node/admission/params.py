@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -151,12 +151,38 @@ def default_args(
     return tuple(name for name in names if name in members and name not in own)
 
 
-def refuse_hidden(spec: JobSpec, payload: bytes, field: str, faults: Violations) -> None:
-    """Refuses a run's own argument if a parameter of the same name would replace it."""
-    if spec.params and spec.handler not in rules.BUILT_IN_HANDLERS:
-        arguments = _object(payload) or {}
-        for name in (param.name for param in spec.params if param.name in arguments):
-            faults.add(field, f"set {name} as a parameter, not as an argument")
+def take_arguments(
+    spec: JobSpec,
+    payload: bytes,
+    texts: dict[str, str],
+    from_job: Collection[str],
+    *,
+    field: str,
+    faults: Violations,
+) -> bytes:
+    """Moves each argument that has a parameter's name to `texts`, and returns the other arguments.
+
+    Args:
+        from_job: the arguments that the caller only copied from its idea of the job. They give way
+            to a parameter's value or default.
+    """
+    if not spec.params or spec.handler in rules.BUILT_IN_HANDLERS:
+        return payload
+    arguments = _object(payload) or {}
+    named = [param for param in spec.params if param.name in arguments]
+    for param in named:
+        name, raw = param.name, arguments.pop(param.name)
+        has_default = param.default is not None or param.today_zone is not None
+        if name in from_job and (name in texts or has_default):
+            continue
+        try:
+            text = rules.text_of(msgspec.json.decode(raw, type=str | int | float | bool))
+        except (msgspec.DecodeError, UnicodeError):
+            faults.add(field, f"{name} is a parameter, so it must be text, a number or a boolean")
+            continue
+        if texts.setdefault(name, text) != text:
+            faults.add(field, f"{name} has different values as an argument and as a parameter")
+    return msgspec.json.encode(arguments) if named else payload
 
 
 def _object(data: bytes) -> dict[str, msgspec.Raw] | None:

@@ -118,6 +118,7 @@ from tocsin_node.core.command import (
     SwitchTimeouts,
     TriggerJob,
     UpdateJob,
+    UpdateRuns,
     UseSchema,
     VerifyArrival,
 )
@@ -153,6 +154,7 @@ from tocsin_node.core.rules import (
     sign_ins,
     stranded,
     unrepaired,
+    updating,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -317,6 +319,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AdvanceFence: fences.advance,
     RetryRuns: runs.retry_runs,
     MoveRuns: stranded.move_runs,
+    UpdateRuns: updating.update_runs,
     DismissFailures: unrepaired.dismiss,
     RescheduleRun: reschedule.reschedule_run,
     AdvanceParent: parents.advance,

@@ -802,6 +802,12 @@ class Run(Record, frozen=True):
             and self.stage.released_to_ms < (self.origin.covers_to_ms or 0)
         )
 
+    def is_for_later(self, now_ms: int) -> bool:
+        """Whether the run is pending, and was triggered for a time that has not come."""
+        origin = self.origin
+        is_ahead = origin.due_time_ms > now_ms and origin.is_deferred
+        return is_ahead and self.stage.state is RunState.PENDING
+
     @property
     def is_rerun(self) -> bool:
         """Whether a repair, backfill or manual retry asked for this run of a scheduled time."""

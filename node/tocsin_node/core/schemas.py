@@ -146,3 +146,7 @@ REPORTS_OPEN_TIMES = 8
 EACH_HOST_EXCLUDES = 8
 # A parent run that succeeded while its job fired did not clear the alert.
 SUCCESS_WHILE_FIRING = 8
+# A run could not take a definition in which one of its arguments had become a parameter.
+ARGS_FILL_PARAMS = 8
+# Rescheduling refused a run that waited for a retry.
+ENDS_BACKOFF = 8

@@ -321,6 +321,8 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
             return lambda job, state: job.spec.queue == value
         if key == "handler" and HANDLER.fullmatch(value):
             return lambda job, state: job.spec.handler == value
+        if key == "handler" and value.endswith("*") and HANDLER.fullmatch(value[:-1]):
+            return lambda job, state: job.template.handler.startswith(value[:-1])
         if key == "calendar" and (name := _job(value)):
             return lambda job, state: name in job.spec.exclusions
         if key == "key" and CONCURRENCY_KEY.fullmatch(value):

@@ -13,10 +13,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from itertools import chain, islice
+from typing import Any, TypeVar
 
 from msgspec import structs
 
@@ -39,6 +40,8 @@ from tocsin_node.service.node_limit import NodeLimit
 SLICE_RUNS = 100  # runs per log entry: a few milliseconds of work for each node
 SWEEPS_MAX = 100  # concurrent sweeps on one node
 ANSWER_WITHIN_S = 2.0  # after this long, the call returns the progress so far
+
+_T = TypeVar("_T")
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +74,7 @@ class Sweeps:
         self._replica = replica
         self._slices = slices
         # The request digest and the task of each running sweep, by request id.
-        self._tasks: dict[str, tuple[bytes, asyncio.Task[Sweep]]] = {}
+        self._tasks: dict[str, tuple[bytes, asyncio.Task[Any]]] = {}
         self._limit = NodeLimit(replica, shares.BULK_OPERATIONS, SWEEPS_MAX)
 
     async def close(self) -> None:
@@ -95,13 +98,25 @@ class Sweeps:
         Raises:
             RequestError, RaftError: as for any write. Batches already applied stay applied.
         """
+        done = await self.run(key, lambda: self._sweep(key, sweep), holder=holder, timeout=timeout)
+        return self._so_far(key) if done is None else done
+
+    async def run(
+        self,
+        key: RequestKey,
+        work: Callable[[], Coroutine[Any, Any, _T]],
+        *,
+        holder: str,
+        timeout: float,
+    ) -> _T | None:
+        """Like `change`, for any work on many runs. Returns None while that work continues."""
         request_id = self._replica.state.requests.id_of(key)
         under_way = self._tasks.get(request_id)
         if under_way is None:
             held = ExitStack()
             held.enter_context(self._limit.hold(holder))
             task = spawn(
-                self._sweep(key, sweep),
+                work(),
                 f"bulk operation {request_id}",
                 expected=(RaftError, Refused, RequestError),
             )
@@ -114,7 +129,7 @@ class Sweeps:
                 message = f"request id {key.id} was used for another request; use a new id"
                 raise RequestError("REQUEST_ID_REUSED", message)
         done, _ = await asyncio.wait({task}, timeout=min(ANSWER_WITHIN_S, timeout / 2))
-        return task.result() if done else self._so_far(key)
+        return task.result() if done else None
 
     async def change_arrived(
         self, key: RequestKey, sweep: SweepRequest, swept: Sweep, *, holder: str, timeout: float
@@ -223,7 +238,7 @@ class Sweeps:
         known = self._replica.state.requests.find(key)
         return Sweep() if known is None else Sweep.read(known.subject)
 
-    def _over(self, request_id: str, task: asyncio.Task[Sweep]) -> None:
+    def _over(self, request_id: str, task: asyncio.Task[Any]) -> None:
         del self._tasks[request_id]
         if not task.cancelled() and (error := task.exception()) is not None:
             log.info("bulk operation %s was interrupted: %s", request_id, error)

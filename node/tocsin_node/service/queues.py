@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from heapq import merge
-from typing import Protocol
+from typing import Literal, Protocol
 
 from tocsin.v1 import queue_pb2
 from tocsin_node import admission
@@ -41,8 +41,8 @@ from tocsin_node.service.context import CallContext
 
 RATE_INTERVAL_MS_MAX = 31 * DAY_MS
 
-# Counts of unfinished runs. The key is the queue or namespace name, and whether they are leased.
-_Counts = Counter[tuple[str, bool]]
+# Counts of unfinished runs. The key is the queue or namespace name, and the kind of run.
+_Counts = Counter[tuple[str, Literal["held", "waiting", "deferred"]]]
 
 _KINDS = {
     queue_pb2.QUEUE_KIND_UNSPECIFIED: ScopeKind.QUEUE,
@@ -291,8 +291,9 @@ class QueueService(ServiceBase):
     ) -> queue_pb2.Queue:
         state = self._replica.state
         proto = _queue(kind, name, state.gates.get((kind, name)))
-        proto.held_run_count = counts[name, True]
-        proto.waiting_run_count = counts[name, False]
+        proto.held_run_count = counts[name, "held"]
+        proto.waiting_run_count = counts[name, "waiting"]
+        proto.deferred_run_count = counts[name, "deferred"]
         proto.worker_count = workers[name]
         return proto
 
@@ -316,16 +317,19 @@ class QueueService(ServiceBase):
     async def _counts(self, kind: ScopeKind, caller: Caller) -> _Counts:
         """Counts the runs of the namespaces that the caller may read."""
         state, counts, sees_all = self._replica.state, _Counts(), caller.sees_totals
+        now_ms = self._replica.clock.now_ms()
         async for part in self._slices.begin().parts(state.unfinished()):
             for name in part:
                 run = state.runs.get(name)
                 if run is not None and run.end_time_ms is None and (sees_all or caller.sees(name)):
                     by_job = kind is ScopeKind.NAMESPACE
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
-                    counts[key, run.lease is not None] += 1
+                    counts[key, "waiting" if run.lease is None else "held"] += 1
+                    if run.is_for_later(now_ms):
+                        counts[key, "deferred"] += 1
         for key in {key for key, _ in counts} if sees_all else ():
             # The scan above pauses and can miscount, so use the state's exact count of leased runs.
-            counts[key, True] = state.held_in((kind, key))
+            counts[key, "held"] = state.held_in((kind, key))
         return counts
 
 

@@ -93,7 +93,7 @@ class RunService(ServiceBase):
         self._knows_leader = knows_leader
         self._slices = slices
         self._dispatcher = dispatcher
-        self._sweeps = Sweeps(replica, slices)
+        self.sweeps = Sweeps(replica, slices)
         self._watches: set[_Watch] = set()
         self._watch_limit = NodeLimit(replica, shares.WATCHES, WATCHES_MAX)
         self._closed = False
@@ -107,7 +107,7 @@ class RunService(ServiceBase):
         self._closed = True
         for watch in self._watches:
             watch.changed.set()
-        await self._sweeps.close()
+        await self.sweeps.close()
 
     def _on_changes(self, changes: Changes) -> None:
         if changes.runs:
@@ -265,9 +265,9 @@ class RunService(ServiceBase):
             sweep, current_definition=current, ignore_needs=request.ignore_needs
         )
         response = run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
-        response.dropped_count = await self._sweeps.dropped_count(sweep)
+        response.dropped_count = await self.sweeps.dropped_count(sweep)
         if not response.in_progress:
-            response.superseded_count = await self._sweeps.superseded_count(sweep)
+            response.superseded_count = await self.sweeps.superseded_count(sweep)
         return response
 
     async def RescheduleRun(  # noqa: N802
@@ -454,7 +454,7 @@ class RunService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(False, context)
         if request.validate_only:
-            by_job = await self._sweeps.count(sweep)
+            by_job = await self.sweeps.count(sweep)
             most = sorted(by_job.items(), key=lambda item: (-item[1], item[0]))[:JOBS_LISTED_MAX]
             return {
                 "matched_count": by_job.total(),
@@ -469,9 +469,9 @@ class RunService(ServiceBase):
         whose = holder(context.caller, sweep.parent.namespace)
         if context.accepted_ms:
             sweep = sweep.as_of(context.accepted_ms)
-        swept = await self._sweeps.change(key, sweep, holder=whose, timeout=context.timeout_s())
+        swept = await self.sweeps.change(key, sweep, holder=whose, timeout=context.timeout_s())
         if swept.done and not request.parent:
-            swept = await self._sweeps.change_arrived(
+            swept = await self.sweeps.change_arrived(
                 key, sweep, swept, holder=whose, timeout=context.timeout_s()
             )
         return {

@@ -37,6 +37,7 @@ class Services:
         self.stalls = Stalls(
             replica,
             slices,
+            self.runs.sweeps,
             lambda *route: dispatcher.sessions.serving(*route) if dispatcher.started else None,
             names=lambda: self.jobs.names(),  # noqa: PLW0108 - the job service is created next
         )

@@ -94,7 +94,7 @@ class Triggers(Check):
 
 
 class Reschedules(Check):
-    """jobs.md, "Run a job later": only a triggered run that has not started gets a new time."""
+    """jobs.md, "Run a job later": only a timer gets a new time, and any backoff can end."""
 
     REASONS = ("RUN_STARTED", "RUN_FINISHED", "RUN_NOT_TRIGGERED")
 
@@ -112,7 +112,8 @@ class Reschedules(Check):
             return
         is_triggered = run.cause == "TRIGGER" and not run.parent
         if request.reply:
-            assert is_triggered, f"{run} was rescheduled"
+            ends_backoff = request.delay == 0 and run.was_assigned
+            assert is_triggered or ends_backoff, f"{run} was rescheduled"
         elif request.error.reason == "RUN_NOT_TRIGGERED":
             assert not is_triggered, f"{run} was triggered"
         elif request.error.reason == "RUN_STARTED":

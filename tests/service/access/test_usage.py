@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.support.access import secured
 from tests.support.api import config, create, free_address, running
 from tests.support.two_shards import AWAY
-from tocsin.v1 import usage_pb2
+from tocsin.v1 import job_pb2, usage_pb2
 from tocsin_node.monitoring import leader_series
 from tocsin_node.service.usage import metrics, service
 
@@ -105,11 +105,16 @@ async def test_the_leader_exports_demand_and_on_request_usage(tmp_path, monkeypa
         ("tocsin_queue_upcoming_peak", "15m", "mail"): 1,
         ("tocsin_queue_upcoming", "5m", "mail"): 0,
         ("tocsin_queue_demand", "mail", "ready"): 0,
+        ("tocsin_queue_deferred_runs", "mail"): 1,
         **({("tocsin_namespace_usage", "jobs", "red"): 1} if namespaces else {}),
     }
     async with running(replace(settings, nodes=(node,))) as cluster, asyncio.timeout(30):
         schedules = [{"every": {"seconds": 600}}]
         await create(cluster.stubs["n1"], "red/a", queue="mail", schedules=schedules)
+        later = job_pb2.TriggerJobLaterRequest(
+            name="red/a", request_id="later", delay={"seconds": 7200}
+        )
+        await cluster.stubs["n1"].jobs.TriggerJobLater(later)
         found = {}
         while not expected.items() <= found.items():
             found = await asyncio.to_thread(scrape, cluster.servers["n1"].node.http_address)

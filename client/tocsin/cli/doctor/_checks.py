@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from shlex import quote
 
+from tocsin._display import with_later
 from tocsin.access import Binding
 from tocsin.cli._health import Health
 from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
@@ -283,7 +284,8 @@ def queues(
         graded(
             "queues",
             queue.name,
-            f"no worker takes its runs; {queue.waiting_run_count} waiting",
+            "no worker takes its runs; "
+            f"{with_later(queue.waiting_run_count, queue.deferred_run_count)} waiting",
             fails=queue.waiting_run_count > 0,
             warns=True,
             fix=senders.get(queue.name)

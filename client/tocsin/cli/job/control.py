@@ -1,22 +1,19 @@
-"""`tocsin job delete` and `trigger`."""
+"""`tocsin job trigger`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 
 import click
 
 from tocsin._display import escape
-from tocsin._specs.job_owners import delete_warnings
-from tocsin._specs.job_stranded import moved_line
 from tocsin._specs.payload import check_override
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin._tracing import propagation
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import PAYLOAD
 from tocsin.cli._json import as_json
-from tocsin.cli._names import parent_of
 from tocsin.cli._options import (
     Settings,
     global_options,
@@ -33,73 +30,8 @@ from tocsin.types import (
     Run,
 )
 
-DEPENDANTS_SHOWN = 5
 
-
-@click.command(short_help="Delete jobs.")
-@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
-@click.option(
-    "--cancel-running",
-    is_flag=True,
-    help="Cancel active runs. Without this, a job with active runs is not deleted.",
-)
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation if other jobs depend on the job."
-)
-@global_options
-@pass_settings
-def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool, yes: bool) -> None:
-    """Delete jobs in the order given, stopping at the first error.
-
-    Asks for confirmation if a remaining job depends on a deleted one through --after or --needs.
-
-    \b
-    Examples:
-      tocsin job delete hello
-      tocsin job delete billing/report --cancel-running
-    """
-    with settings.client() as client:
-        gone = {parent_of(name) for name in names}
-        for name in names:
-            left = [each for each in client.dependants_of(name) if each not in gone]
-            if left:
-                _refuse_or_warn(client, name, left, yes=yes)
-            warnings = _owner_warnings(client, name)
-            client.delete_job(name, cancel_active_runs=cancel_running)
-            _output.note(f"deleted {name}")
-            for warning in warnings:
-                _output.note(f"warning: {warning}")
-
-
-def _owner_warnings(client: Client, name: str) -> list[str]:
-    try:
-        return delete_warnings(client.get_job(name))
-    except TocsinError:  # Deleting the job reports the error.
-        return []
-
-
-def _refuse_or_warn(client: Client, name: str, dependants: Sequence[str], *, yes: bool) -> None:
-    """Warns about the jobs that depend on one. Asks on a terminal, and otherwise needs `--yes`."""
-    shown = dependants[:DEPENDANTS_SHOWN]
-    needing = [each for each in shown if parent_of(name) in _needed_by(client, each)]
-    following = [each for each in shown if each not in needing]
-    more = f" and {len(dependants) - len(shown)} more" if len(dependants) > len(shown) else ""
-    names = ", ".join(following) + more
-    question = f"delete {name} anyway?"
-    if needing:
-        waiting = ", ".join(needing) + ("" if following else more)
-        _output.note(
-            f"warning: each run of {waiting} will wait for {name} and then fail; remove that need"
-        )
-    if following and yes:
-        _output.note(f"warning: {name} will no longer trigger {names}")
-    elif following:
-        question = f"{names} would no longer be triggered; {question}"
-    if not yes:
-        _output.confirm(question, refusal=f"{question} pass --yes to confirm")
-
-
-def _needed_by(client: Client, name: str) -> list[str]:
+def needed_by(client: Client, name: str) -> list[str]:
     """The jobs that a job needs. It serves only warnings, so a failed call yields none."""
     try:
         needs = client.get_job(name).needs
@@ -255,7 +187,7 @@ def trigger(
             _output.note(f"{'kept' if run.kept else 'replaced'} the waiting run of this key")
         if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
-        if needed := ", ".join(_needed_by(client, run.job)):
+        if needed := ", ".join(needed_by(client, run.job)):
             _output.note(
                 f"warning: a triggered run does not wait for {needed}; "
                 "to run a scheduled time after its needs, use tocsin job backfill"
@@ -273,26 +205,3 @@ def trigger(
     )
     if wait:
         ctx.exit(exit_code(run))
-
-
-@click.command("move-runs", short_help="Move waiting runs to a job's current definition.")
-@click.argument("name", shell_complete=_complete.jobs)
-@global_options
-@pass_settings
-def move_runs(settings: Settings, /, *, name: str) -> None:
-    """Move the waiting runs that have an earlier queue or handler to the job's current definition.
-
-    As with `tocsin run retry --current`, each keeps its name and gets a full set of attempts.
-
-    \b
-    Examples:
-      tocsin job move-runs billing/report
-    """
-    with settings.client() as client:
-        count = client.move_runs(name)
-    _output.show_object(
-        settings,
-        lambda: {"name": name, "movedCount": count},
-        name=name,
-        text=lambda: click.echo(moved_line(name, count)),
-    )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin._display import escape
+from tocsin._display import escape, with_later
 from tocsin._specs.job_params import describe
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
@@ -82,6 +82,7 @@ def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, s
 
 
 def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
+    later = Column[Job]("LATER", lambda job: str(job.deferred_run_count), right=True)
     _output.show_list(
         settings,
         jobs,
@@ -92,6 +93,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
             Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
             Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
+            *([later] if any(job.deferred_run_count for job in jobs) else []),
             Column("HANDLER", lambda job: job.handler),
             Column("QUEUE", lambda job: job.queue),
             Column("PRIORITY", lambda job: str(job.priority), right=True, wide=True),
@@ -169,9 +171,10 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
-            ("active runs", str(job.active_run_count)),
+            ("active runs", with_later(job.active_run_count, job.deferred_run_count)),
+            *([("next timer", shown_instant(due))] if (due := job.next_deferred_time) else []),
             *_stalls.fields(job),
-            *([("wait reason", job.waits_for)] if job.waits_for else []),
+            *([("wait reason", job.waits_for)] if job.waits_for and not job.waits_for_time else []),
             *(
                 [("dead letters", f"{job.dead_letter_count} failed permanently")]
                 if job.dead_letter_count

@@ -95,6 +95,7 @@ from tocsin_node.core.command.runs import (
     SaveCheckpoint,
     SweepRuns,
     SwitchTimeouts,
+    UpdateRuns,
 )
 from tocsin_node.core.command.shards import (
     AbortDeparture,
@@ -152,6 +153,7 @@ AnyCommand = (
     | AdvanceFence
     | RetryRuns
     | MoveRuns
+    | UpdateRuns
     | RescheduleRun
     | CancelKey
     | DismissFailures

@@ -147,6 +147,17 @@ class MoveRuns(Command, frozen=True, tag=19):
     schema: ClassVar[int] = 6
 
 
+class UpdateRuns(Command, frozen=True, tag=215):
+    """Gives one batch of a job's unstarted runs its current definition; see rules/updating.py."""
+
+    schema: ClassVar[int] = 8
+
+    request: RequestKey  # the same for every batch
+    name: str  # the job
+    names: tuple[str, ...]
+    last: bool
+
+
 class SweepRuns(Command, frozen=True, tag=25):
     """Cancels or retries one batch of the runs that match a request's filter.
 

@@ -65,6 +65,9 @@ def _targets(state: State, command: commands.Command, value: Any) -> Iterable[st
     if isinstance(command, commands.TriggerJob):
         is_kept = command.keep_existing and not value.name.endswith(f"/manual-{command.request.id}")
         return [] if is_kept else [value.name]
+    if isinstance(command, commands.UpdateRuns):
+        # One event for the whole request, because a million would evict all others.
+        return [command.name] if value.is_first_change else []
     if isinstance(command, commands.CancelKey):
         return list(value.names)
     if isinstance(command, commands.ApplyAccess):

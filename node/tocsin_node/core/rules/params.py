@@ -22,6 +22,7 @@ from tocsin_node.core.model import JobSpec, Origin, Param, Run
 BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})
 _BRACKETS_MAX = 500
 _NUMBER_CHARS_MAX = 100
+_VALUES_BYTES_MAX = 16 * 1024
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -50,6 +51,41 @@ def fits(run: Run, spec: JobSpec) -> bool:
             # The new parameter would override an argument of the same name that the trigger gave.
             return False
     return True
+
+
+def with_args_as_params(run: Run, spec: JobSpec) -> Run:
+    """Turns the arguments that a run's trigger gave into the new parameters of the same names.
+
+    It changes nothing if one of them is no valid value, so that `fits` refuses the run.
+    """
+    origin, old = run.origin, run.template
+    if origin.payload is None or spec.params == old.params:
+        return run
+    if old.handler in BUILT_IN_HANDLERS or spec.handler in BUILT_IN_HANDLERS:
+        return run
+    arguments, declared = _arguments(run), {param.name for param in old.params}
+    moved = {}
+    for param in spec.params:
+        if param.name in arguments and param.name not in declared:
+            given = arguments[param.name]
+            if not isinstance(given, str | int | float) or "\0" in (text := _text(given)):
+                return run
+            moved[param.name] = allowed(param, text)
+    values = msgspec.json.encode(msgspec.json.decode(origin.params or b"{}") | moved)
+    if not moved or None in moved.values() or len(values) > _VALUES_BYTES_MAX:
+        return run
+    members = _members(origin.payload, msgspec.Raw) or {}
+    payload = msgspec.json.encode({name: members[name] for name in members if name not in moved})
+    return replace(run, origin=replace(origin, payload=payload, params=values))
+
+
+def dropped(run: Run, spec: JobSpec) -> str:
+    """The first parameter that a run's trigger set and that a definition lacks; "" if none."""
+    if spec.params == run.template.params or not run.origin.params:
+        return ""
+    values, kept = msgspec.json.decode(run.origin.params), {param.name for param in spec.params}
+    gone = (param for param in run.template.params if param.name not in kept)
+    return next((param.name for param in gone if _was_given(param, values)), "")
 
 
 def required(spec: JobSpec) -> str:

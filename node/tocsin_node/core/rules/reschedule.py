@@ -1,14 +1,15 @@
-"""Changes the due time of a triggered run that has not started."""
+"""Changes the due time of a triggered run that has not started, or ends a retry's backoff."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import RescheduleRun
-from tocsin_node.core.model import Cause, changed
+from tocsin_node.core.model import Cause, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, overdue
-from tocsin_node.core.store.runs import put_rescheduled
+from tocsin_node.core.store.runs import put_rescheduled, put_run
 from tocsin_node.core.store.state import State
 
 
@@ -24,11 +25,14 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
     # Change nothing if both the old and the new time have passed, so that the run keeps its place
     # in its queue.
     if max(due_ms, run.ready_time_ms) > state.time_ms:
-        run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
         run = changed(run, ready_time_ms=due_ms, revision=state.index)
-        put_rescheduled(state, run)
-        if run.template.finish_within_ms:
-            overdue.watch(state, run)
+        if run.state is RunState.RETRY_WAIT:
+            put_run(state, run)  # Its due time and deadline stay.
+        else:
+            run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
+            put_rescheduled(state, run)
+            if run.template.finish_within_ms:
+                overdue.watch(state, run)
     checks.remember(state, key, run.name)
     return Applied(run)
 
@@ -37,6 +41,11 @@ def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
     run = state.runs.get(command.name)
     if run is None:
         return checks.no_run(command.name)
+    advice = "trigger a new run"
+    if run.state is RunState.RETRY_WAIT and state.schema >= schemas.ENDS_BACKOFF:
+        if not (command.delay_ms or command.at_time_ms):
+            return None
+        advice = "to start its next attempt at once, use --now, which is a delay of 0"
     if run.cause is not Cause.TRIGGER or run.origin.child is not None:
         reason, problem = Reason.RUN_NOT_TRIGGERED, "was not created by a trigger"
     elif checks.ended(run):
@@ -45,5 +54,5 @@ def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
         reason, problem = Reason.RUN_STARTED, "has already started"
     else:
         return None
-    message = f"run {run.name} {problem}, so it cannot be rescheduled; trigger a new run"
+    message = f"run {run.name} {problem}, so it cannot be rescheduled; {advice}"
     return Rejected(reason, message, {"run": run.name})

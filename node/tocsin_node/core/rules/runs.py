@@ -559,15 +559,26 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
         return Reason.PARTS_CHANGED
     if state.schema < schemas.CHECKED_PARAMS:
         return None
-    if not params.fits(run, spec):
+    filled = _with_params(state, run)
+    if not params.fits(filled, spec):
         return Reason.PARAMS_CHANGED
-    added_bytes = _current_origin(state, run).input_bytes - run.origin.input_bytes
+    added_bytes = _with_args(state, filled).input_bytes - run.origin.input_bytes
     is_full = capacity.refusal(state, shares.PAYLOADS, run.name, added_bytes) is not None
     return Reason.QUOTA_EXCEEDED if is_full else None
 
 
-def _current_origin(state: State, run: Run) -> Origin:
-    """Returns a run's `origin` with its arguments updated to the job's current definition."""
+def current_origin(state: State, run: Run) -> Origin:
+    """Returns a run's `origin` with its input adapted to the job's current definition."""
+    return _with_args(state, _with_params(state, run))
+
+
+def _with_params(state: State, run: Run) -> Run:
+    if state.schema < schemas.ARGS_FILL_PARAMS:
+        return run
+    return params.with_args_as_params(run, state.jobs[run.job].template)
+
+
+def _with_args(state: State, run: Run) -> Origin:
     job = state.jobs[run.job]
     if (
         state.schema < schemas.CURRENT_DEFAULT_ARGS
@@ -607,7 +618,7 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
             # The new handler or payload may not understand the old one's checkpoint.
             again = changed(again, checkpoint=b"")
-        origin = _current_origin(state, run)
+        origin = current_origin(state, run)
         again = replace(again, version=job.version, template=job.template, origin=origin)
         release_version(state, run)
     put_run(state, again)

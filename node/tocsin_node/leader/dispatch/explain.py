@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from tocsin_node.core.model import JobSpec, Run, RunState
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Cause, JobSpec, Overlap, Run, RunState
 from tocsin_node.core.rules import holds, limits, parents
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.access import missing_grant
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.planning.causes import Causes, Sees
@@ -30,18 +32,37 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"
             return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
         if run.origin.is_deferred:
-            return f"triggered for later: due at {_utc(run.ready_time_ms)}"
+            return for_later(run.ready_time_ms)
         return f"due at {_utc(run.ready_time_ms)}"
     if state.access.withholds(queue := state.queue_of(run), run.job):
         return missing_grant(queue, run.job)
     other = rules.excluded_by(state, run)
     if other is not None:
-        return f"waits for run {other} of the same job to end"
+        return behind(state, state.runs[other], now_ms, cause=run.cause)
     if rules.past_deadline(state, run, now_ms=now_ms):
         return "its start deadline has passed"
     if run.is_parent:
         return parents.limit_reason(state, run)
     return limits.explain(state, run, now_ms=now_ms)
+
+
+def for_later(due_ms: int) -> str:
+    return f"triggered for later: due at {_utc(due_ms)}"
+
+
+def behind(state: State, other: Run, now_ms: int, *, cause: Cause) -> str:
+    """Explains that a run with this cause may not overlap `other`, and what would let it start."""
+    parts = [f"waits for run {other.name} of the same job to end"]
+    if cause is other.cause is Cause.TRIGGER:
+        if state.jobs[other.job].template.overlap is not Overlap.ALLOW:
+            parts.append("to let triggered runs overlap, set overlap: allow")
+        else:
+            command = f"tocsin job move-runs {other.job} --current"
+            parts.append(f"runs from before overlap: allow get it with {command}")
+    is_backing_off = other.state is RunState.RETRY_WAIT and other.ready_time_ms > now_ms
+    if is_backing_off and state.schema >= schemas.ENDS_BACKOFF:
+        parts.append(f"to end that run's backoff: tocsin run reschedule {other.name} --now")
+    return "; ".join(parts)
 
 
 def unserved(queue: str, handler: str, features: Features, offering: Sequence[Session]) -> str:

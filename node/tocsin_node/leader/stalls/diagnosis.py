@@ -66,6 +66,13 @@ class Diagnosis:
             *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
 
+    def deferred(self, job: Job) -> tuple[int, int | None]:
+        """Counts the runs that only wait for their trigger's time, and returns the first time."""
+        own = self._state.run_indexes.get(job.name)
+        if own is None or own.deferred is None:
+            return 0, None
+        return own.deferred.count_above(self._now_ms), own.deferred.first_from(self._now_ms + 1)
+
     def _of_hold(self, job: Job) -> Iterator[Stall]:
         """Yields a `Stall` if the job was paused automatically, or a pause holds back due runs."""
         if not (job.paused and holds.is_holding(self._state, job.name)):

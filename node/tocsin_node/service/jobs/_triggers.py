@@ -376,21 +376,23 @@ class Triggers(ServiceBase):
         if self._repeated(command.request) is not None:
             return command  # A repeat is not checked again, as the job may have changed.
         faults, spec, payload = Violations(), job.template, command.payload
-        values = params.given(spec, trigger.params, f"{field}params", faults)
-        if payload is not None:
-            params.refuse_hidden(spec, payload, f"{field}payload_override", faults)
+        texts, where = dict(trigger.params), f"{field}payload_override"
         if trigger.args or trigger.env:
             most = self._replica.config.limits.payload_bytes
             where = field + ("args" if trigger.args else "env")
             if len(trigger.args) > most or len(trigger.env) > VARIABLES_MAX:
                 allowed = f"at most {most} bytes and {VARIABLES_MAX} variables"
                 raise refuse_field(where, "too much", allowed)
-            params.refuse_hidden(spec, trigger.args.encode(), where, faults)
             base = job.payload if payload is None else payload
             payload = params.merged(
                 spec, base, trigger.args, trigger.env, field=field, faults=faults
             )
             admission.payload(payload, where, faults, bytes_max=most)
+        if payload is not None:
+            payload = params.take_arguments(
+                spec, payload, texts, command.default_args, field=where, faults=faults
+            )
+        values = params.given(spec, texts, f"{field}params", faults)
         if names := trigger.only:
             roster = self._replica.state.roster.by_queue.get(spec.queue, {})
             only = fan_out.chosen(spec.fan_out, names, roster, f"{field}only", faults)

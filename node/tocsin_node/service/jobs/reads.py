@@ -7,15 +7,15 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Callable
 from heapq import nsmallest
 from itertools import chain, islice
-from operator import attrgetter
 
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Job, Run, namespace_of
-from tocsin_node.core.rules import backfill, capacity
+from tocsin_node.core.model import Cause, Job, Run, namespace_of
+from tocsin_node.core.rules import backfill, capacity, holds
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.explain import behind, for_later
 from tocsin_node.planning.explain import Story, explain, explain_backfilled, instants_of
 from tocsin_node.planning.states import JobStates
 from tocsin_node.replica import Changes, Replica
@@ -98,6 +98,9 @@ class JobReads(ServiceBase):
             backfill.wait_note(self._replica.state, name),
         )
         proto.waits_for = "; ".join(filter(None, reasons))
+        if proto.deferred_run_count and not proto.waits_for:
+            proto.waits_for = for_later(proto.next_deferred_time.ToMilliseconds())
+            proto.waits_for_time = True
         if job.paused:
             state, now_ms = self._replica.state, self._replica.clock.now_ms()
             proto.held_run_count = _pauses.held_count(state, name, now_ms)
@@ -110,16 +113,26 @@ class JobReads(ServiceBase):
         return job_pb2.GetJobResponse(job=proto, dependants=after)
 
     def _oldest_waits_for(self, job: str) -> str:
-        """Explains to a user why a job's oldest waiting run waits; "" if none waits."""
-        state = self._replica.state
-        pending = [state.runs[name] for name in islice(state.pending.get(job, ()), SCAN_NAMES)]
-        now_ms = self._replica.clock.now_ms()
-        # Prefer runs that should have started by now. A run that was triggered for a later time
-        # waits by design, and would hide why another run is held up.
-        queued = (run for run in pending if not run.origin.is_deferred or run.due_time_ms <= now_ms)
-        retrying = (state.runs[name] for name in state.active.get(job, ()) if name in state.waiting)
-        oldest = next(chain(queued, retrying, sorted(pending, key=attrgetter("due_time_ms"))), None)
-        return "" if oldest is None else self._waits_for(oldest)
+        """Explains why a job's oldest waiting run waits; "" if none does but for a later time."""
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        if (own := state.run_indexes.get(job)) is None:
+            return ""
+        if count := own.queued(now_ms):
+            names = chain(
+                islice(own.pending, SCAN_NAMES), islice(reversed(own.pending), SCAN_NAMES)
+            )
+            for run in map(state.runs.__getitem__, names):
+                if not run.is_for_later(now_ms):
+                    return self._waits_for(run)
+            # The due runs are somewhere among many timers.
+            active = state.runs[next(iter(own.active))] if own.active else None
+            if active is not None and not holds.may_overlap(active):
+                return behind(state, active, now_ms, cause=Cause.TRIGGER)
+            return (
+                "1 due run has not started" if count == 1 else f"{count} due runs have not started"
+            )
+        retrying = next((name for name in own.active if name in state.waiting), None)
+        return "" if retrying is None else self._waits_for(state.runs[retrying])
 
     async def ListJobs(  # noqa: N802
         self, request: job_pb2.ListJobsRequest, context: CallContext

@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     namespace_of,
 )
+from tocsin_node.core.rules import updating
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -151,12 +152,20 @@ class Review:
             if scheduled:
                 first_ms = min(run.origin.period.from_ms for run in some if run.origin.period)
                 fix = f"tocsin job repair {name} --from {time_text(first_ms)}"
+            elif some := [run for run in some if not updating.has_started(run)]:
+                fix = f"tocsin job move-runs {name} --current"
             else:
-                fix = "tocsin run cancel RUN && tocsin run retry RUN --current"
+                continue
             count = (
                 "1 waiting run keeps" if len(some) == 1 else f"{len(some)}{more} waiting runs keep"
             )
             yield f"{count} an earlier definition; to use this one, run: {fix}"
+        if started := sum(run.origin.period is None and updating.has_started(run) for run in old):
+            count = "1 started run keeps" if started == 1 else f"{started}{more} started runs keep"
+            yield (
+                f"{count} an earlier definition for the remaining attempts; if those fail, run: "
+                f"tocsin run retry --filter state=FAILED --job {name} --current"
+            )
 
     def _of_merging(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
         if not _repeats(spec) or _COVERED_TIMES.search(spec.payload):

@@ -54,6 +54,7 @@ class Summary:
         self._namespaces = Counter[str]()
         self._queue_jobs = Counter[str]()
         self._queue_waiting = Counter[str]()
+        self._queue_deferred = Counter[str]()
         self._groups: dict[tuple[str, str], GetOverviewResponse.FailureGroup] = {}
         self._late: list[Run] = []
 
@@ -76,6 +77,8 @@ class Summary:
         put_time(response.scan_time, self._now_ms)
         response.job_count = self._namespaces.total()
         response.waiting_count = self._queue_waiting.total()
+        response.deferred_count = self._queue_deferred.total()
+        response.queue_deferred.update(dict(self._queue_deferred.most_common(NAMES_MAX)))
         response.namespace_jobs.update(dict(self._namespaces.most_common(NAMES_MAX)))
         response.queue_jobs.update(dict(self._queue_jobs.most_common(NAMES_MAX)))
         response.queue_waiting.update(dict(self._queue_waiting.most_common(NAMES_MAX)))
@@ -140,6 +143,8 @@ class Summary:
             self._response.running_count += 1
         else:
             self._queue_waiting[run.template.queue] += 1
+            if run.is_for_later(self._now_ms):
+                self._queue_deferred[run.template.queue] += 1
         if (late_ms := _runs.lateness_ms(run, self._now_ms)) is None:
             return
         if stage.state is RunState.PENDING and not stage.attempt_count:

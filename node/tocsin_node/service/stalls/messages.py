@@ -12,6 +12,10 @@ from tocsin_node.service import _convert
 
 def job_with_stalls(state: State, job: Job, diagnosis: Diagnosis) -> job_pb2.Job:
     proto = _convert.job(state, job)
+    count, next_ms = diagnosis.deferred(job)
+    if next_ms is not None:
+        proto.deferred_run_count = count
+        _convert.put_time(proto.next_deferred_time, next_ms)
     for stall in diagnosis.of(job):
         proto.stalls.append(stall_proto(stall, job.name))
     return proto

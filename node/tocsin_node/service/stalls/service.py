@@ -12,12 +12,14 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
+from tocsin_node.core.model import namespace_of
+from tocsin_node.core.rules import updating
 from tocsin_node.core.rules.stranded import is_outdated
 from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices, SortedNames
-from tocsin_node.service._sweeps import SLICE_RUNS
+from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -26,16 +28,23 @@ from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls import undone
 from tocsin_node.service.stalls.survey import StallScan
 from tocsin_node.service.stalls.unheard import UnheardScan
+from tocsin_node.service.stalls.updates import Update
 
 MOVES_MAX = 2_000  # most runs that one MoveRuns call moves
 
 
 class Stalls(ServiceBase):
     def __init__(
-        self, replica: Replica, slices: Slices, serving: Serving, names: Callable[[], SortedNames]
+        self,
+        replica: Replica,
+        slices: Slices,
+        sweeps: Sweeps,
+        serving: Serving,
+        names: Callable[[], SortedNames],
     ) -> None:
         super().__init__(replica)
         self._slices = slices
+        self._sweeps = sweeps
         self._serving = serving
         self._names = names
         self._scans = Scans(replica.clock)
@@ -103,11 +112,14 @@ class Stalls(ServiceBase):
     ) -> job_pb2.MoveRunsResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
-        key = self._key(context, "MoveRuns", request.request_id, faults, name)
+        method = "UpdateRuns" if request.current_definition else "MoveRuns"
+        key = self._key(context, method, request.request_id, faults, name)
         faults.refuse_if_any()
         await self._fresh(False, context)
         state = self._replica.state
         require_job(state, name)
+        if request.current_definition:
+            return await self._update_runs(key, name, context)
         self._require_schema(commands.MoveRuns.schema)
         own, outdated = state.run_indexes.get(name), list[str]()
         indexes = filter(None, (own, own.children)) if own is not None and own.outdated else ()
@@ -129,3 +141,18 @@ class Stalls(ServiceBase):
             response.moved_count += await self._execute(command, context)
             del outdated[:size]
         return response
+
+    async def _update_runs(
+        self, key: commands.RequestKey, job: str, context: CallContext
+    ) -> job_pb2.MoveRunsResponse:
+        self._require_schema(commands.UpdateRuns.schema)
+        response = await self._sweeps.run(
+            key,
+            lambda: Update(self._replica, key, job).run(self._slices.begin()),
+            holder=namespace_of(job),
+            timeout=context.timeout_s(),
+        )
+        if response is not None:
+            return response
+        so_far = updating.progress(self._replica.state, key)
+        return job_pb2.MoveRunsResponse(moved_count=so_far.total, in_progress=True)

@@ -48,6 +48,7 @@ class Backlog:
     Attributes:
         ready: counts of ready runs by queue and namespace, ignoring queue and namespace limits and
             pauses.
+        deferred: counts by queue of the runs that were triggered for a time that has not come.
         oldest_due_ms: for each namespace, the earliest due time of a run that has never started.
     """
 
@@ -57,6 +58,7 @@ class Backlog:
         self.running: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.ready: defaultdict[str, dict[str, int]] = defaultdict(dict)
         self.delayed = _by_minute()
+        self.deferred = Counter[str]()
         self.oldest_due_ms: dict[str, int] = {}
         self._size = self._unfinished()
 
@@ -86,6 +88,8 @@ class Backlog:
         spec, stage, namespace = run.template, run.stage, own.namespace.scope[1]
         now_ms = state.time_ms if state.time_ms > self.time_ms else self.time_ms
         if stage.ready_time_ms > now_ms:
+            if run.is_for_later(now_ms):
+                self.deferred[spec.queue] += 1
             if stage.ready_time_ms < now_ms + SCANNED_MINUTES * MINUTE_MS:
                 self.delayed[spec.queue][namespace][stage.ready_time_ms // MINUTE_MS] += 1
             return
@@ -173,6 +177,7 @@ class Demand:
         self._room = Capacity(replica).room
         self._backlog, self._upcoming = backlog, upcoming
         self.scan_time_ms = backlog.time_ms
+        self.deferred = backlog.deferred
 
     def queues(self) -> set[str]:
         backlog = self._backlog

@@ -43,7 +43,11 @@ class UsageMetrics:
             runs.add_metric([name, "ready"], queue.ready_count)
             runs.add_metric([name, "running"], queue.running_count)
             await pace.pause_if_expired()
-        return [runs, upcoming, peak]
+        later = _gauge("queue_deferred_runs", "Runs that were triggered for later.", "queue")
+        for name in islice(sorted({*demand.queues(), *demand.deferred}), NAMES_MAX):
+            later.add_metric([name], demand.deferred[name])
+            await pace.pause_if_expired()
+        return [runs, upcoming, peak, later]
 
     async def of_namespaces(self) -> list[Metric]:
         """Returns each namespace's metrics. Most values are zero, and those are left out."""

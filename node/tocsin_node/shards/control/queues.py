@@ -208,7 +208,12 @@ def add_totals(routing: Routing) -> None:
             with contextlib.suppress(RequestError):  # the change itself has succeeded
                 asked = queue_pb2.GetQueueRequest(kind=queue.kind, name=queue.name)
                 total = (await read(_GET_QUEUE, asked, context)).queue
-                for count in "held_run_count", "waiting_run_count", "worker_count":
+                for count in (
+                    "held_run_count",
+                    "waiting_run_count",
+                    "deferred_run_count",
+                    "worker_count",
+                ):
                     setattr(queue, count, getattr(total, count))
         return cast(Message, response)
 

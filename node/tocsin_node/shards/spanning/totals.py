@@ -26,7 +26,7 @@ _FIXES = {each.name: each.fix for each in vars(kinds).values() if isinstance(eac
 
 def queue(rows: list[queue_pb2.Queue]) -> queue_pb2.Queue:
     """Merges a queue's rows. Home has the settings, and a worker on several shards counts once."""
-    merged = _summed(rows, "held_run_count", "waiting_run_count")
+    merged = _summed(rows, "held_run_count", "waiting_run_count", "deferred_run_count")
     merged.worker_count = max(row.worker_count for row in rows)
     return merged
 
@@ -104,7 +104,7 @@ def overview(responses: list[_Overview]) -> Message:
     for field in merged.DESCRIPTOR.fields_by_name:
         if field.endswith("_count"):
             setattr(merged, field, sum(getattr(each, field) for each in responses))
-    for field in "namespace_jobs", "queue_jobs", "queue_waiting":
+    for field in "namespace_jobs", "queue_jobs", "queue_waiting", "queue_deferred":
         counts = sum((Counter(dict(getattr(each, field))) for each in responses), Counter[str]())
         getattr(merged, field).update(dict(counts.most_common(_summary.NAMES_MAX)))
     failures = []

@@ -50,6 +50,7 @@ def arrange(
     # The summary has only a few examples, so the counts decide whether there are others.
     explained = sum(group.stall.run_count for group in stalls if group.stall.kind != "needs_unmet")
     explained += sum(summary.queue_waiting.get(queue, 0) for queue in unserved)
+    explained -= sum(summary.queue_deferred.get(queue, 0) for queue in unserved)
     return Attention(
         failures,
         others,

@@ -1,0 +1,71 @@
+"""Proposes the batches that give a job's unstarted runs its current definition."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from tocsin.v1.job_pb2 import MoveRunsResponse
+from tocsin_node.core import machine
+from tocsin_node.core.command import RequestKey, UpdateRuns
+from tocsin_node.core.rules import updating
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service import status
+
+# One log entry takes a few milliseconds for this many runs, or bytes of their input.
+BATCH_RUNS = 50
+BATCH_BYTES = 256 * 1024
+REFUSED_NAMED = 1_000
+
+
+class Update:
+    """One pass over a job's waiting runs. A pass that is interrupted can be repeated."""
+
+    def __init__(self, replica: Replica, key: RequestKey, job: str) -> None:
+        self._replica, self._key, self._job = replica, key, job
+        self._response = MoveRunsResponse()
+
+    async def run(self, pace: TimeSlice) -> MoveRunsResponse:
+        """If the request has finished before, this only finds the runs that it left."""
+        state = self._replica.state
+        is_repeat = updating.progress(state, self._key).is_done
+        batch, size_bytes = list[str](), 0
+        for name in self._names():
+            await pace.pause_if_expired()
+            if (run := updating.outdated(state, name)) is None:
+                continue
+            if updating.has_started(run):
+                self._response.started_count += 1
+            elif not is_repeat:
+                batch.append(name)
+                size_bytes += run.origin.input_bytes + len(state.jobs[run.job].payload)
+            elif reason := updating.refusal(state, run):
+                self._note([(name, reason)])
+            if len(batch) >= BATCH_RUNS or size_bytes >= BATCH_BYTES:
+                await self._propose(batch, last=False)
+                batch, size_bytes = [], 0
+        # Even an empty last batch is proposed. It fails if the job has left this shard meanwhile.
+        await self._propose(batch, last=True)
+        return self._response
+
+    def _names(self) -> list[str]:
+        own = self._replica.state.run_indexes.get(self._job)
+        if own is None or not own.outdated:
+            return []
+        children = (*own.children.pending, *own.children.active) if own.children else ()
+        return [*own.pending, *own.active, *children]
+
+    async def _propose(self, names: list[str], *, last: bool) -> None:
+        command = UpdateRuns(self._key, self._job, tuple(names), last)
+        if (refused := machine.refusal(self._replica.state, command)) is not None:
+            raise status.of_rejected(refused)
+        updated = (await self._replica.execute(command)).value
+        assert isinstance(updated, updating.Updated), f"an update gave {updated!r}"
+        self._response.moved_count = updated.total
+        self._note(updated.refused)
+
+    def _note(self, refused: Iterable[tuple[str, str]]) -> None:
+        for name, reason in refused:
+            self._response.refused_count += 1
+            if len(self._response.refused) < REFUSED_NAMED:
+                self._response.refused[name] = reason
