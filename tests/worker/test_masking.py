@@ -1,6 +1,7 @@
 """Which pieces of secrets and which environment variables are masked, and which are left alone."""
 
 import random
+from urllib.parse import quote, quote_plus
 
 import pytest
 
@@ -69,3 +70,10 @@ async def test_variables_are_masked_in_a_commands_output_and_in_errors(monkeypat
             (attempt,) = (await cluster.client.get_run(run.name)).attempts
             assert expected in attempt.error.message
             assert KEY not in str(attempt)
+
+
+@pytest.mark.parametrize("encode", [quote, quote_plus, lambda text: quote(text, safe="")])
+def test_a_secret_in_a_url_is_masked(encode):
+    secret = "Zq8kT+3vL/p0 Xé9="
+    masker = LogMasker([secret, "not UTF-8: \udcff"])
+    assert masker.mask(f"401 for /v1?key={encode(secret)}&a=1") == "401 for /v1?key=***&a=1"

@@ -183,8 +183,12 @@ class LogMasker(Masker):
     """
 
     def __init__(self, values: Iterable[str] = ()) -> None:
+        values = list(values)
         super().__init__(form for value in values for form in _quoted(value))
         self._pieces = Pieces(self._values)
+        # These match only whole, because pieces such as %3A%2F%2F occur in many URLs.
+        encoded = (form.encode() for value in values for form in _in_url(value) if form)
+        self._values = list(dict.fromkeys([*self._values, *encoded]))
 
     def _matches(self, data: bytes, cut: int, before: bytes) -> Iterator[Span]:
         yield from super()._matches(data, cut, before)
@@ -246,6 +250,12 @@ class LiveMasker(LogMasker):
 def _quoted(value: str) -> tuple[str, ...]:
     """A value, and its escaped forms in `repr` and JSON, which error messages often use."""
     return value, repr(value)[1:-1], json.dumps(value)[1:-1]
+
+
+def _in_url(value: str) -> tuple[str, ...]:
+    """A value's percent-encoded forms. The errors of HTTP libraries often include the URL."""
+    data = value.strip().encode(errors="surrogateescape")
+    return urllib.parse.quote(data), urllib.parse.quote(data, ""), urllib.parse.quote_plus(data)
 
 
 def _partial_start(data: bytes, value: bytes) -> int:
