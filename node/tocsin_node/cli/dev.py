@@ -119,16 +119,13 @@ def dev(
         raise click.UsageError("tocsin dev runs its own node: omit -c, -e and --credentials")
     if tz and (files is None or files.has_jobs):
         raise click.UsageError("--tz applies only to a crontab")
-    for variable in filter(
-        os.environ.get, ("TOCSIN_ENDPOINTS", "TOCSIN_WEB_URLS", credentials.VARIABLE)
-    ):
-        _output.note(f"warning: other commands will use ${variable}; unset it to reach this node")
     settings.config, settings.credentials = CLUSTER_FILE, str(CREDENTIALS)
     settings.timeout_s = START_S
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
             signal.signal(number, signal.default_int_handler)
     with contextlib.suppress(KeyboardInterrupt), _folder() as config, _stopping() as children:
+        _warn_of_variables(config.node(NODE).api_address)
         is_new = not (config.node_data_dir(NODE) / "identity.json").exists()
         arguments = [f"--config={CLUSTER_FILE}", f"--node={NODE}", *(["--new-cluster"] * is_new)]
         children.append(Child("node", "node", *arguments, "--stop-with-stdin", verbose=verbose))
@@ -289,6 +286,19 @@ async def _supervise(
         await asyncio.to_thread(step, uses)
         await asyncio.wait([watch], timeout=_reload.POLL_S)
     await watch
+
+
+def _warn_of_variables(address: str) -> None:
+    """Warns of environment variables that would send other commands to another cluster."""
+    is_own = {
+        "TOCSIN_ENDPOINTS": os.environ.get("TOCSIN_ENDPOINTS") == address,
+        "TOCSIN_WEB_URLS": False,
+        credentials.VARIABLE: os.path.realpath(os.environ.get(credentials.VARIABLE, ""))
+        == os.path.realpath(CREDENTIALS),
+    }
+    for name in filter(os.environ.get, is_own):
+        if not is_own[name]:
+            _output.note(f"warning: other commands will use ${name}; unset it to reach this node")
 
 
 async def _print_runs(settings: Settings, revision: int, waiting: set[tuple[str, str]]) -> None:
