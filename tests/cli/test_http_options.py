@@ -88,6 +88,10 @@ def test_subscriptions_store_only_names(cluster, options, payload, shown):
         (f"job create x --url {URL} --expect-json ok==true", "expected PATH=VALUE"),
         (f"job create x --url {URL} --poll-until state!=busy", "PATH=VALUE"),
         (f"job create x --url {URL} --poll-until $.state=done", "PATH=VALUE"),
+        (f"job create x --url {URL} --expect-json ok=true,n=0", "one condition"),
+        (f"job create x --url {URL} --poll-until s=a|s=b", "one condition"),
+        (f"job create x --url {URL} --poll-until 200 --poll-fail s=a,b", "one condition"),
+        (f"job create x --url {URL} --oauth2 token_url={URL},client_id=a", "each key separately"),
         (f"job create x --url {URL} --poll-until 202", "other than 202"),
         (f"job create x --url {URL} --poll-fail 500", "--poll-fail: needs --poll-until"),
         (f"job create x --url {URL} --poll-until 200 --poll-interval 0s", "--poll-interval: got"),
@@ -128,3 +132,17 @@ def test_the_dashboard_shows_the_settings():
     job = job_pb2.Job(name="a/b", handler="http", payload=json.dumps(payload).encode())
     expected = {"oauth2_secret_name": "key", "poll_until": "200", "poll_interval": "2s"}
     assert expected.items() <= definition_of(job, None).settings.items()
+
+
+@pytest.mark.parametrize(
+    ("keys", "advice"),
+    [
+        ("expected_status: [200]", "under http"),
+        ("retryable_status: [500]", "under http"),
+        ("expect_json: {ok: true}", "one PATH=VALUE"),
+        ("poll_until: [a=1, b=2]", "one PATH=VALUE"),
+        ("oauth2: {scope: [a, b]}", "separate scopes with spaces"),
+    ],
+)
+def test_mistakes_in_a_job_file_get_advice_that_works(cluster, keys, advice):
+    assert advice in run(cluster, "job apply -f -", code=2, stdin=f"job: x\nurl: {URL}\n{keys}")

@@ -144,13 +144,19 @@ def test_tokens_and_the_secret_are_masked(provider, site):
         (200, {"token": "issued/1"}, "no valid access_token"),
         (200, {"access_token": "two\r\nlines"}, "no valid access_token"),
         (200, {"access_token": "issued/1", "token_type": "DPoP"}, "the token_type is not Bearer"),
-        (307, [], "no valid access_token"),
+        (307, [], "a redirect to {site}, which is not followed; check token_url"),
+        (401, {"detail": f"bad {SECRET}", "token": "issued/1"}, "bad ***"),
+        (403, {"message": "Forbidden"}, "Forbidden"),
+        (200, {"message": "issued/1"}, "no valid access_token"),
+        (404, {}, "no valid access_token"),
+        (422, {"detail": [{"input": SECRET}]}, "check the credentials, or try auth=post"),
     ],
 )
 def test_without_a_token_nothing_is_sent(provider, site, status, body, problem):
     provider.default = reply(status, json.dumps(body).encode(), Location=site.url)
     failed = provider.failure(site.url, keys={"redirects_max": 1})
     assert (failed.kind, failed.retryable, site.requests) == ("oauth2-failed", True, [])
+    problem = problem.format(site=site.url)
     assert str(failed) == f"cannot get a token: POST {provider.url} returned {status}: {problem}"
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.http_site import Site, reply
 from tests.workers.test_http import LOCAL, call, failure
-from tocsin import Context, Draining, Job, Overloaded, RetryPolicy, RunState
+from tocsin import Context, Draining, Job, Overloaded, RetryPolicy, RunState, TimedOut
 from tocsin.testing import Cluster, run_handler
 from tocsin.worker._secrets import Secrets
 from tocsin.workers import _http_outcome
@@ -51,6 +51,10 @@ def methods(site):
         ("n=0", '{"n": 0.0}', '{"n": "0"}', 'n is "0"'),
         ('n="0"', '{"n": "0"}', '{"n": 0}', "n is 0"),
         ("error=null", '{"error": null}', "{}", "error is missing"),
+        ("ok=True", '{"ok": true}', '{"ok": 1}', "ok is 1"),
+        ("ok=True", '{"ok": "True"}', '{"ok": false}', "ok is false"),
+        ('ok="None"', '{"ok": "None"}', '{"ok": null}', "ok is null"),
+        ('s="a,b=c"|d', '{"s": "a,b=c"}', '{"s": "a"}', 's is "a"'),
         ("errors=[]", '{"errors": []}', '{"errors": [1]}', "errors is [1]"),
         ("a.1.b=x|e\u0301", '{"a": [0, {"b": "é"}]}', '{"a": [0]}', "a.1.b is missing"),
         ('/a.b/c~1d="x|y"', '{"a.b": {"c/d": "x|y"}}', '{"a.b": {"c/d": "x"}}', 'is "x"'),
@@ -197,3 +201,27 @@ async def test_a_later_attempt_resumes_or_resends(
         headers["Idempotency-Key"] for method, _, headers, _ in site.requests if method == "POST"
     }
     assert keys == {run.idempotency_key}
+
+
+def test_a_timeout_shows_the_condition_and_the_last_response(site, monkeypatch):
+    def sleep(context, seconds):
+        if len(site.requests) == 3:
+            raise TimedOut("the attempt timed out")
+
+    monkeypatch.setattr(_http_outcome, "_sleep", sleep)
+    last = reply(200, b'{"state": "done", "key": "hidden"}')
+    payload = polled(site, RUNNING, last, poll_until="status=done", secret_headers={"X": "key"})
+    with pytest.raises(TimedOut) as caught:
+        call(payload, secrets=Secrets(values={"key": "hidden"}))
+    assert str(caught.value).splitlines() == [
+        f"the attempt timed out: GET {site.url}/status returned 200 OK, "
+        "which does not meet poll_until status=done",
+        '{"state": "done", "key": "***"}',
+    ]
+
+
+@pytest.mark.parametrize("status", [200, 202])
+def test_a_202_that_fails_its_check_suggests_polling(site, status):
+    site.default = reply(status, b"queued")
+    failed = failure({"url": site.url, "expect_text": "done"})
+    assert ("poll_until" in str(failed)) == (status == 202)

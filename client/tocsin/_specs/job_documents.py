@@ -33,7 +33,7 @@ from tocsin._specs import job_params
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
-from tocsin._specs.job_guesses import GUESSES
+from tocsin._specs.job_guesses import GUESSES, TEXT_ADVICE
 from tocsin._specs.relative_times import RelativeTime
 from tocsin._specs.values import Compound, Options, Pairs
 from tocsin.types import Job, Need
@@ -461,7 +461,8 @@ def _parsed(field: Field, value: Any) -> Any:
         if isinstance(item, dict) and isinstance(field.kind, Options):
             item = field.kind.join(item)
         if not isinstance(item, str):
-            raise SpecError(f"got {shown(item)}, expected text; put the value in quotes")
+            advice = TEXT_ADVICE.get(field.key, "put the value in quotes")
+            raise SpecError(f"got {shown(item)}, expected text; {advice}")
         found = field.kind.parse(item)
         if isinstance(found, RelativeTime):
             raise SpecError(

@@ -31,6 +31,7 @@ _KEYS = {
 _PAUSE = "`paused: true` creates a job paused; for one that exists, use `tocsin job pause`"
 _AFTER = "did you mean after? It does not wait for all of several jobs; needs does"
 _NOTIFY = "subscribe to failures with `tocsin notification create`"
+_HTTP = "put it under http, with the url and the rest of the request"
 
 KEY_BY_GUESS = {guess: key for key, guesses in _KEYS.items() for guess in guesses.split()}
 # The advice for each guess.
@@ -39,7 +40,16 @@ GUESSES = {
     **dict.fromkeys(_KEYS["after"].split(), _AFTER),
     **dict.fromkeys(("enabled", "disabled", "suspend"), _PAUSE),
     **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
+    **dict.fromkeys(("expected_status", "retryable_status"), _HTTP),
     "schedule": "did you mean cron, every, at or schedules?",
     "jobs": "write a list of jobs at the top level, each starting with `- job: NAME`",
     "namespace": "write the name as job: NAMESPACE/JOB",
+}
+# The advice for a list or mapping in place of text, where quoting it would not help.
+TEXT_ADVICE = {
+    **dict.fromkeys(
+        ("expect_json", "poll_until", "poll_fail"),
+        "write one PATH=VALUE, such as state=done|skipped",
+    ),
+    "oauth2": "give each key one value, and separate scopes with spaces",
 }

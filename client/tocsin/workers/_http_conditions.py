@@ -10,8 +10,14 @@ from typing import TypeVar
 LENGTH_MAX = 1024
 MISSING = object()  # the value at a path that a document lacks
 
+_PYTHON_LITERALS = {"True": True, "False": False, "None": None}
+
 _T = TypeVar("_T")
 Path = tuple[str, ...]
+
+
+class AmbiguousValueError(ValueError):
+    """Unquoted text looks like several values or conditions. The message says what is expected."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +34,9 @@ class Condition:
         if path.endswith(("!", "<", ">", "~")) or wanted.startswith("="):
             raise ValueError("the only operator is =")
         choices = wanted.split("|") if decoded(wanted) is MISSING else [wanted]
-        return cls(parse_path(path), tuple(_parse_value(each.strip()) for each in choices))
+        choices = [each.strip() for each in choices]
+        literals = [_PYTHON_LITERALS[each] for each in choices if each in _PYTHON_LITERALS]
+        return cls(parse_path(path), (*map(_parse_value, choices), *literals))
 
     def holds(self, document: object) -> bool:
         found = value_at(document, self.path)
@@ -60,6 +68,10 @@ def _parse_value(text: str) -> object:
         return value
     if not text or text.startswith(("'", '"')):
         raise ValueError("not a value")
+    if "," in text or "=" in text:
+        raise AmbiguousValueError(
+            "one condition, such as state=done|skipped; put a value with , or = in double quotes"
+        )
     return text
 
 

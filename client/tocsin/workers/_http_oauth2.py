@@ -14,7 +14,14 @@ from dataclasses import dataclass, field, replace
 from tocsin._platform.clock import boottime
 from tocsin.errors import AttemptFailed
 from tocsin.worker._secrets import Secrets, namespace_of
-from tocsin.workers._http_sender import BASE_HEADERS, ERROR_BODY_BYTES, Request, Sender, retry_after
+from tocsin.workers._http_sender import (
+    BASE_HEADERS,
+    ERROR_BODY_BYTES,
+    Request,
+    Sender,
+    header_url,
+    retry_after,
+)
 from tocsin.workers._http_transport import Response
 
 TOKENS_MAX = 1_000
@@ -104,9 +111,7 @@ class Authorizer:
         fields = response.json if isinstance(response.json, dict) else {}
         token = fields.get("access_token")
         if response.status // 100 != 2 or not (isinstance(token, str) and _TOKEN.fullmatch(token)):
-            # The rest of the body is not shown, because it could hold a token.
-            reasons = [str(fields[key]) for key in ("error", "error_description") if key in fields]
-            problem = ": ".join(reasons) or "no valid access_token"
+            problem = self._refusal(response, fields)
         elif str(fields.get("token_type") or "bearer").lower() != "bearer":
             problem = "the token_type is not Bearer"
         else:
@@ -117,6 +122,19 @@ class Authorizer:
             kind="oauth2-failed",
             retry_after=retry_after(response),
         )
+
+    def _refusal(self, response: Response, fields: dict[str, object]) -> str:
+        """Why a response has no token. The whole body is not shown, because it could hold one."""
+        if response.status // 100 == 3 and (location := header_url(response, "location")):
+            target = re.split("[?#]", location)[0]
+            return f"a redirect to {target}, which is not followed; check token_url"
+        reasons = [str(fields[key]) for key in ("error", "error_description") if key in fields]
+        if response.status >= 400:  # Frameworks and gateways have their own error formats.
+            reasons += [v for v in map(fields.get, ("detail", "message")) if isinstance(v, str)]
+        if not reasons and response.status in (400, 401, 422):
+            other = "basic" if self._settings.get("auth") == "post" else "post"
+            return f"check the credentials, or try auth={other}"
+        return ": ".join(reasons) or "no valid access_token"
 
     def _token_request(self, secret: str) -> Request:
         settings = self._settings

@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import NoReturn
 
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed, Overloaded, Permanent
+from tocsin.errors import AttemptFailed, Overloaded, Permanent, TimedOut
 from tocsin.workers._http_conditions import (
     MISSING,
     Condition,
@@ -55,6 +55,8 @@ def complete(sender: Sender, send: Callable[[Request], Response], request: Reque
     if not sender.payload.is_expected(response.status):
         raise sender.status_error(request, response)
     if remark := _mismatch(sender.payload, response):
+        if response.status == 202:
+            remark += "; to wait for the result, set poll_until (--poll-until)"
         message = sender.report(request, response, remark)
         raise AttemptFailed(message, kind=MISMATCH, retry_after=retry_after(response))
     return request, response
@@ -91,8 +93,18 @@ class _Operation:
         self._request = request
         self._saved = sender.context.checkpoint
         self._noted = ""
+        self._last: Exchange | None = None  # the newest poll that showed unfinished work
 
     def complete(self) -> Exchange:
+        try:
+            return self._resume_or_start()
+        except TimedOut as error:
+            if self._last is None:
+                raise
+            remark = f", which does not meet poll_until {self._payload.poll_until}"
+            raise TimedOut(f"{error}: {self._sender.report(*self._last, remark)}") from None
+
+    def _resume_or_start(self) -> Exchange:
         match decoded(self._saved):
             case {"status_url": str(url), "trusted": bool(is_trusted)}:
                 return self._poll(self._status_request(url, is_trusted=is_trusted))
@@ -157,6 +169,7 @@ class _Operation:
                 self._note(f"{self._sender.name(request)} returned {self._state(response)}")
                 if self._has_succeeded(request, response):
                     return request, response
+                self._last = request, response
                 errors, delay = 0, retry_after(response)
             self._remember(poll)  # in case the cluster could not store it earlier
             self._wait(delay)

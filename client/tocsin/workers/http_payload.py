@@ -21,7 +21,7 @@ from typing import Any
 
 from tocsin.params import text_of
 from tocsin.worker._secrets import NAME_RULE, is_secret_name
-from tocsin.workers._http_conditions import LENGTH_MAX, Condition, parse_path
+from tocsin.workers._http_conditions import LENGTH_MAX, AmbiguousValueError, Condition, parse_path
 from tocsin.workers._payload_error import PayloadError
 
 HANDLER = "http"
@@ -224,7 +224,9 @@ class HttpPayload:
             if not value.isprintable() or _PLACE.search(value):
                 raise HttpPayloadError(f"{key} must be one line, without placeholders", "oauth2")
         if missing := [key for key in _OAUTH2_REQUIRED if key not in settings]:
-            raise HttpPayloadError(f"missing {', '.join(missing)}", "oauth2")
+            is_joined = any(f"{key}=" in text for key in missing for text in settings.values())
+            advice = "; give each key separately" if is_joined else ""
+            raise HttpPayloadError(f"missing {', '.join(missing)}{advice}", "oauth2")
         try:
             check_url(settings["token_url"])
         except HttpPayloadError:
@@ -276,6 +278,8 @@ def _check_text(key: str, text: object, parse: Callable[[str], object], expected
     try:
         text.encode()
         parse(text)
+    except AmbiguousValueError as error:
+        raise _wrong(key, text, str(error)) from None
     except ValueError:
         raise _wrong(key, text, expected) from None
 
