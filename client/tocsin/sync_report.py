@@ -20,8 +20,8 @@ class SyncReport:
             sync deletes them.
         kept: Jobs that are no longer declared, but that a person paused. No sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
-        warnings: Options that probably do not have the intended effect, and waiting runs that
-            the new code cannot take.
+        warnings: Options that probably do not have the intended effect, and waiting runs or
+            other jobs that the new code cannot take.
         renames: For each likely rename, a line with the options that keep the old job.
         moved: The number of waiting runs that `move_runs` moved, by job.
     """

@@ -138,6 +138,15 @@ class History:
             self._restart(run, before)
         elif run.times and shown.covers_to_ms != before.covers_to_ms:
             self._cover(run, before.covers_to_ms)
+        is_same_try = shown.hand_retry_count == before.hand_retry_count and not was_ended
+        if is_same_try and shown.version != before.version:
+            run.definition = run.life.definition
+            self._tell("updated", run, run.definition.description, before)
+        if (
+            run.state == str(before.state) == "RETRY_WAIT"
+            and shown.ready_time_ms != before.ready_time_ms
+        ):
+            self._tell("hastened", run, "", before)
         if run.cause == "TRIGGER" and not run.parent and shown.due_time_ms != before.due_time_ms:
             self._tell("rescheduled", run)
         if before.awaits_needs and not shown.awaits_needs:

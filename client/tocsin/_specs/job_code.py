@@ -21,7 +21,7 @@ from tocsin._specs.job_owners import APP_LABEL
 from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration, shown_duration
 from tocsin._specs.values import AFTER, NEED
-from tocsin.params import Param
+from tocsin.params import Param, today_zone
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Job, Need
 from tocsin.worker._declared import is_declared
@@ -111,6 +111,19 @@ def read(
     uses_time = "nominal_time" in names and not any(each.startswith("covers_") for each in names)
     document = Document(where, job, parsed.node)
     return Declaration(document, parameters, warnings, assumes_utc, uses_time)
+
+
+def check_arguments(function: Parameters, job: Job) -> None:
+    """Raises TypeError or ValueError if a worker could not call the function for a job."""
+    defaults = {
+        each.name: each.default if today_zone(each) is None else None for each in job.params
+    }
+    function.check(job.payload, defaults, complete=starts_by_itself(job))
+
+
+def starts_by_itself(job: Job) -> bool:
+    """A job that runs only on demand can get its other arguments from each trigger."""
+    return bool(job.schedules or job.after or job.notify)
 
 
 def _names_in(code: CodeType) -> set[str]:

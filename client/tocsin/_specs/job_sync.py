@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from tocsin._specs import job_merging as merging
 from tocsin._specs.job_apply import refusals, validate_all
-from tocsin._specs.job_code import Declaration
+from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
+from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_owners import (
     APP_LABEL,
     is_paused_by_a_person,
@@ -37,7 +38,6 @@ from tocsin.errors import (
     NotFound,
     SyncError,
 )
-from tocsin.params import today_zone
 from tocsin.schedule import At
 from tocsin.sync_report import SyncReport
 from tocsin.types import Applied, Job, PauseCause
@@ -54,7 +54,8 @@ def sync(
     app: str,
     declarations: Sequence[Declaration],
     *,
-    handlers: Collection[str],
+    handlers: Mapping[str, Any],
+    queues: Collection[str],
     prune: bool,
     dry_run: bool,
     allow_empty: bool,
@@ -137,6 +138,9 @@ def sync(
         for name in (*busy, *paused)
         for warning in waiting.warnings(name, check_handlers=name not in handled)
     ]
+    others = OtherJobs(app, declarations, owned.values(), handlers=handlers, queues=queues)
+    with partial.collecting(None):
+        unfit += others.warnings(client, waiting)
     remaining = {*paused, *kept}
     return SyncReport(
         app=app,
@@ -190,14 +194,8 @@ def _differs(answer: Applied) -> bool:
 
 def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
     for each in declarations:
-        job = each.document.job
-        # A job that runs only on demand can get its other arguments from each trigger.
-        automatic = bool(job.schedules or job.after or job.notify)
         try:
-            defaults = {
-                each.name: each.default if today_zone(each) is None else None for each in job.params
-            }
-            each.parameters.check(job.payload, defaults, complete=automatic)
+            check_arguments(each.parameters, each.document.job)
         except (TypeError, ValueError) as error:
             yield f"{each.document.where}: args: {error}"
 

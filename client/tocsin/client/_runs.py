@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -13,6 +14,7 @@ from tocsin._items import items
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.client._filter_warnings import undeclared
 from tocsin.errors import DeadlineExceeded, Overloaded, RevisionCompacted, Unavailable
 from tocsin.types import ExportPage, ItemResult, Run, RunChanges, WideChange
 from tocsin.v1 import run_pb2
@@ -62,9 +64,13 @@ class RunCalls(ServiceCalls):
         request = run_pb2.ListRunsRequest(
             parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
         )
+        is_empty = True
         async for page in self._pages(lambda s: s.runs.ListRuns, request):
             for run in page.runs:
+                is_empty = False
                 yield _convert.from_run(run)
+        if is_empty and not stale_ok:  # The check needs a leader.
+            await undeclared(self._pool, parent, filter, within=self.timeout)
 
     async def watch_runs(
         self, parent: str = "", filter: str = "", from_revision: int = 0
@@ -332,10 +338,11 @@ class RunCalls(ServiceCalls):
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
         )
-        return await _to_the_end(
+        change = await _to_the_end(
             lambda: self._pool.call(lambda s: s.runs.CancelRuns, request, within=self.timeout),
             progress,
         )
+        return await self._with_warnings(change, parent, filter)
 
     async def retry_matching(
         self,
@@ -366,10 +373,17 @@ class RunCalls(ServiceCalls):
             request_id=request_id or new_request_id(),
         )
         await self._require_fields(request)
-        return await _to_the_end(
+        change = await _to_the_end(
             lambda: self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout),
             progress,
         )
+        return await self._with_warnings(change, parent, filter)
+
+    async def _with_warnings(self, change: WideChange, parent: str, filter: str) -> WideChange:
+        if change.matched_count:
+            return change
+        warnings = await undeclared(self._pool, parent, filter, within=self.timeout)
+        return replace(change, warnings=warnings)
 
 
 async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | None) -> WideChange:

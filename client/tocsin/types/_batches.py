@@ -125,6 +125,8 @@ class WideChange:
             that the filter can match. See `Job.dropped_run_count`.
         superseded_count: For a retry, the runs that were skipped because their keys have newer
             runs. They are not in `matched_count`.
+        warnings: If nothing matched, the filter's parameters that no job declares. Each is also
+            logged.
     """
 
     matched_count: int
@@ -132,6 +134,7 @@ class WideChange:
     matched_jobs: Mapping[str, int] = field(default_factory=dict)
     dropped_count: int = 0
     superseded_count: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

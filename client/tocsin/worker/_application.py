@@ -190,7 +190,8 @@ class Application:
                 client,
                 self.app,
                 declarations,
-                handlers=self._handlers.keys(),
+                handlers=self._handlers,
+                queues=self.queues,
                 prune=prune,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
@@ -257,7 +258,7 @@ class Application:
     def _declare(
         self, function: Callable[..., Any], options: dict[str, Any]
     ) -> JobFunction[..., Any]:
-        from tocsin._specs import job_code, job_defaults  # noqa: PLC0415
+        from tocsin._specs import job_code, job_copies, job_defaults  # noqa: PLC0415
 
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
@@ -313,6 +314,7 @@ class Application:
             document.job.payload,
             document.job.params,
             self._client,
+            job_copies.Template(declaration, options, self._namespace, self._tz).job,
         ).function()
         declare(made, name, raw=False, queues=(options.get("queue", DEFAULT_QUEUE),))
         self._definitions.append(_decorators.Definition("@worker.job", made))

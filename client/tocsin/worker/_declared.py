@@ -23,7 +23,7 @@ from tocsin.client._later import later_request
 from tocsin.client._triggered import TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, text_of, today_zone
-from tocsin.types import Run, Trigger
+from tocsin.types import Job, Run, Trigger
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempt import ARGUMENTS_INVALID
 
@@ -105,6 +105,21 @@ class JobFunction(Protocol[_P, _R_co]):
     ) -> JobFunction[_P, _R_co]:
         """Returns a copy whose triggers use this client and these `Client.trigger` options."""
 
+    def as_job(self, name: str, /, **options: Any) -> Job:
+        """Returns another job with the function's declared options, for `Client.apply_job`.
+
+        A sync checks such a job, but never changes or deletes it.
+
+        Args:
+            name: By default in the namespace of the declared job.
+            options: Keys of a job file, as for `Worker.job`, such as `cron`, `tz` and `args`. They
+                replace the declared ones, but `args` and `labels` are merged. None drops an option.
+                An argument that is one of the job's `params` becomes its default.
+
+        Raises:
+            TypeError, ValueError: An option is invalid, or `args` do not match the function.
+        """
+
 
 _METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
 _TIMER_METHODS = ("prepare", "get", "get_async", "cancel", "cancel_async")
@@ -121,6 +136,7 @@ class Triggering:
     job_payload: bytes
     job_params: Sequence[Param]
     default_client: Callable[[], Client]
+    build_job: Callable[[str, Mapping[str, Any]], Job]
     client: Client | AsyncClient | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
 
@@ -141,7 +157,7 @@ class Triggering:
         made = functools.wraps(original)(
             awaited if inspect.iscoroutinefunction(original) else plain
         )
-        for attribute in ("name", *_METHODS):
+        for attribute in ("name", "as_job", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute in _TIMER_METHODS:
             # Another decorator may have given the function an attribute with such a common name.
@@ -243,6 +259,9 @@ class Triggering:
         if isinstance(self.client, AsyncClient):
             return await self.client.cancel_by_key(self.name, keys, **options)
         return await asyncio.to_thread(self.cancel, keys, **options)
+
+    def as_job(self, name: str, /, **options: Any) -> Job:
+        return self.build_job(name, options)
 
     def _run_name(self, run: str) -> str:
         if not isinstance(run, str):

@@ -19,9 +19,10 @@ from tests.product_sim.checks.schedules import Schedules
 from tests.product_sim.checks.sharing import Sharing
 from tests.product_sim.checks.teams import Privacy
 from tests.product_sim.checks.timers import Timers
+from tests.product_sim.checks.updates import Updates
 
 CHECKS = (
     *(JobChanges, Triggers, Reschedules, Retries, Refusals, Schedules, Backfills, After, Needs),
     *(Executions, Successes, Failures, Cancellations, Progress, Ledger, Privacy, Sharing),
-    *(PartialRuns, Stops, Repairs, Notifications, Silences, DroppedRuns, Timers),
+    *(PartialRuns, Stops, Repairs, Notifications, Silences, DroppedRuns, Timers, Updates),
 )

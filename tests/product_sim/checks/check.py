@@ -50,6 +50,12 @@ class Check:
     def replaced(self, run):
         """Another trigger with its key has become the run's `request`."""
 
+    def updated(self, run, before):
+        """It has another definition, but was neither retried nor replaced."""
+
+    def hastened(self, run, before):
+        """Its backoff has changed."""
+
     def released(self, run):
         """It no longer waits for its needs."""
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 
 import click
 
 from tocsin._specs.job_owners import delete_warnings
+from tocsin._transport import partial
 from tocsin.cli import _complete, _output
 from tocsin.cli._names import parent_of
 from tocsin.cli._options import (
@@ -14,36 +16,68 @@ from tocsin.cli._options import (
     global_options,
     pass_settings,
 )
+from tocsin.cli._progress import Progress
 from tocsin.cli.job.control import needed_by
 from tocsin.client import Client
-from tocsin.errors import TocsinError
+from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound, TocsinError
+from tocsin.types import Job
 
 DEPENDANTS_SHOWN = 5
+PLAN_SHOWN = 50  # a dry run shows every job
 
 
 @click.command(short_help="Delete jobs.")
-@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
+@click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=_complete.jobs)
+@click.option(
+    "--filter",
+    "filter_",
+    metavar="TERMS",
+    help="Delete the jobs that match, as in `tocsin job list`; '*' matches all.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the plan of --filter; change nothing.")
 @click.option(
     "--cancel-running",
     is_flag=True,
     help="Cancel active runs. Without this, a job with active runs is not deleted.",
 )
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation if other jobs depend on the job."
-)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @global_options
 @pass_settings
-def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool, yes: bool) -> None:
+def delete(
+    settings: Settings,
+    /,
+    *,
+    names: Sequence[str],
+    filter_: str | None,
+    dry_run: bool,
+    cancel_running: bool,
+    yes: bool,
+) -> None:
     """Delete jobs in the order given, stopping at the first error.
 
     Asks for confirmation if a remaining job depends on a deleted one through --after or --needs.
+
+    With --filter, shows the plan and asks first. Jobs with active runs are kept, unless you pass
+    --cancel-running. If a job changes after the plan, it is kept too, and the exit code is 1.
 
     \b
     Examples:
       tocsin job delete hello
       tocsin job delete billing/report --cancel-running
+      tocsin job delete --filter 'namespace=billing finished=true' --dry-run
     """
+    if bool(names) == (filter_ is not None):
+        raise click.UsageError("give either job names or --filter")
+    if filter_ is None and dry_run:
+        raise click.UsageError("--dry-run needs a --filter")
+    if filter_ is not None and set(filter_.split()) <= {"AND"}:
+        raise click.UsageError("--filter is empty; '*' selects all jobs")
     with settings.client() as client:
+        if filter_ is not None:
+            _delete_matching(
+                settings, client, filter_, cancel=cancel_running, dry_run=dry_run, yes=yes
+            )
+            return
         gone = {parent_of(name) for name in names}
         for name in names:
             left = [each for each in client.dependants_of(name) if each not in gone]
@@ -54,6 +88,75 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool,
             _output.note(f"deleted {name}")
             for warning in warnings:
                 _output.note(f"warning: {warning}")
+
+
+def _delete_matching(
+    settings: Settings, client: Client, wanted: str, *, cancel: bool, dry_run: bool, yes: bool
+) -> None:
+    with partial.collecting(None):  # The plan needs every shard.
+        found = list(client.list_jobs(filter=wanted))
+    planned = [job for job in found if cancel or not job.active_run_count]
+    kept = [job.name for job in found if job.active_run_count and not cancel]
+    lines = [
+        *map(_plan_line, planned),
+        *(f"= {name}: kept, as it has active runs" for name in kept),
+    ]
+    if not dry_run and len(lines) > PLAN_SHOWN:
+        lines[PLAN_SHOWN:] = [f"and {len(lines) - PLAN_SHOWN} more; --dry-run shows all"]
+    for line in lines:
+        _output.note(line)
+    _warn_of_effects(client, planned)
+    if planned and not (dry_run or yes):
+        _output.confirm(f"delete {_jobs(len(planned))}?")
+    refused = {} if dry_run else _delete_all(client, planned, cancel=cancel)
+    deleted = [job.name for job in planned if job.name not in refused]
+    summary = f"{'would delete' if dry_run else 'deleted'} {_jobs(len(deleted))}"
+    if settings.output == "name":
+        for name in deleted:
+            click.echo(name)
+    else:
+        _output.show_object(
+            settings,
+            lambda: {"dryRun": dry_run, "deleted": deleted, "kept": kept, "refused": refused},
+            name="",
+            text=lambda: click.echo(summary + (f", {len(kept)} kept" if kept else "")),
+        )
+    if refused:
+        click.get_current_context().exit(1)
+
+
+def _plan_line(job: Job) -> str:
+    losses = ("active runs", job.active_run_count), ("dead letters", job.dead_letter_count)
+    return f"- {job.name}" + "".join(f"; {noun}: {count}" for noun, count in losses if count)
+
+
+def _warn_of_effects(client: Client, planned: Sequence[Job]) -> None:
+    gone, progress = {job.name for job in planned}, Progress("checked", len(planned))
+    for job in planned:
+        with contextlib.suppress(NotFound):
+            if left := [each for each in client.dependants_of(job.name) if each not in gone]:
+                _refuse_or_warn(client, job.name, left, yes=True)
+        for warning in delete_warnings(job):
+            _output.note(f"warning: {warning}")
+        progress.advance()
+
+
+def _delete_all(client: Client, planned: Sequence[Job], *, cancel: bool) -> dict[str, str]:
+    """Returns the reason for each job that was not deleted."""
+    refused, progress = {}, Progress("deleted", len(planned))
+    for job in planned:
+        try:
+            with contextlib.suppress(NotFound):  # Someone else deleted it.
+                client.delete_job(job.name, cancel_active_runs=cancel, etag=job.etag)
+            progress.advance()
+        except (Conflict, FailedPrecondition, NotAllowed) as error:
+            refused[job.name] = str(error)
+            _output.note(f"error: {job.name} was not deleted: {error}")
+    return refused
+
+
+def _jobs(count: int) -> str:
+    return "1 job" if count == 1 else f"{count} jobs"
 
 
 def _owner_warnings(client: Client, name: str) -> list[str]:

@@ -1,0 +1,115 @@
+"""Checks an application's new code against the jobs that use its handlers but are not declared.
+
+An application creates such jobs while it runs, for example one for each customer.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from tocsin._signature import misfit, signature_of
+from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
+from tocsin._specs.job_owners import APP_LABEL
+from tocsin._specs.job_waiting import NAMES_MAX, WaitingRuns
+from tocsin._specs.payload import json_object
+from tocsin.errors import ApiError, InvalidArgument
+from tocsin.types import Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+    from tocsin.worker._attempt import Handler
+
+BUSY_MAX = 20  # jobs whose waiting runs are checked too
+
+
+class OtherJobs:
+    """Names the jobs that the new code cannot run, and how to save them.
+
+    Args:
+        owned: The application's jobs before the sync, which have the previous code's handlers.
+        queues: Those that the worker serves. On another queue, a handler's name means other code.
+    """
+
+    def __init__(
+        self,
+        app: str,
+        declarations: Sequence[Declaration],
+        owned: Collection[Job],
+        *,
+        handlers: Mapping[str, Handler],
+        queues: Collection[str],
+    ) -> None:
+        self._app, self._handlers = app, handlers
+        self._functions = {each.document.job.handler: each.parameters for each in declarations}
+        self._known = {*handlers, *(job.handler for job in owned)}
+        jobs = *owned, *(each.document.job for each in declarations)
+        self._queues = {*queues, *(job.queue for job in jobs)}
+
+    def warnings(self, client: Client, waiting: WaitingRuns) -> Iterator[str]:
+        try:
+            yield from self._warnings(client, waiting)
+        except ApiError as error:  # The declared jobs are stored, so do not fail now.
+            yield f"other jobs that use the handlers of {self._app} were not checked: {error}"
+
+    def _warnings(self, client: Client, waiting: WaitingRuns) -> Iterator[str]:
+        counts, examples, busy = Counter[str](), dict[str, list[str]](), list[str]()
+        for job in filter(self._is_ours, self._candidates(client)):
+            if problem := self._problem(job):
+                counts[problem] += 1
+                if counts[problem] <= NAMES_MAX:
+                    examples.setdefault(problem, []).append(job.name)
+            elif job.active_run_count:
+                busy.append(job.name)
+        common = dict(counts.most_common(NAMES_MAX))
+        for problem, count in common.items():
+            names = ", ".join(examples[problem]) + ", ..." * (count > NAMES_MAX)
+            jobs = "1 other job" if count == 1 else f"{count} other jobs"
+            yield f"the new code cannot run {jobs} ({names}): {problem}"
+        if rest := counts.total() - sum(common.values()):
+            yield f"the new code cannot run {rest} more jobs, for other reasons"
+        for name in busy[:BUSY_MAX]:
+            yield from waiting.warnings(name, check_handlers=True)
+        if len(busy) > BUSY_MAX:
+            yield f"the waiting runs of only {BUSY_MAX} of {len(busy)} other jobs were checked"
+
+    def _candidates(self, client: Client) -> Iterator[Job]:
+        prefix, names = f"{self._app}.", sorted(self._known)
+        try:
+            yield from client.list_jobs(filter=f"handler={prefix}*")
+            names = [name for name in names if not name.startswith(prefix)]
+        except InvalidArgument:
+            pass  # Nodes before 0.5.0 match only whole names.
+        for name in names:
+            yield from client.list_jobs(filter=f"handler={name}")
+
+    def _is_ours(self, job: Job) -> bool:
+        """Whether this application's workers would get a future run of an undeclared job."""
+        is_over = job.finished and not (job.active_run_count or job.after)
+        if APP_LABEL in job.labels or job.queue not in self._queues or is_over:
+            return False
+        return job.handler in self._known or job.handler.rpartition(".")[0] == self._app
+
+    def _problem(self, job: Job) -> str:
+        if (handler := self._handlers.get(job.handler)) is None:
+            return (
+                f'it has no handler {job.handler}; declare a function with handler="{job.handler}", '
+                "or store the jobs again with another"
+            )
+        if handler.raw or job.payload_hidden:
+            return ""
+        if (arguments := json_object(job.payload or b"{}")) is None:
+            return "the payload is not a JSON object of arguments"
+        try:
+            if (function := self._functions.get(job.handler)) is not None:
+                check_arguments(function, job)
+                function.check_keys(job.payload)
+            else:
+                signature = signature_of(handler.function)
+                bind = signature.bind if starts_by_itself(job) else signature.bind_partial
+                bind(None, **(arguments | {each.name: None for each in job.params}))
+        except (TypeError, ValueError) as error:
+            problem = misfit(error) if isinstance(error, TypeError) else error
+            return f"{problem}; let {job.handler} accept their args, or store the jobs again"
+        return ""
