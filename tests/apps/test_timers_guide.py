@@ -56,5 +56,6 @@ def test_each_burst_of_changes_is_indexed_once(app):
 def test_each_customer_has_a_schedule(app):
     app.subscribe(app.client, 1, "cus_Nf3X", "Europe/Berlin")
     app.subscribe(app.client, 2, "cus_Ab7Q", "America/New_York")
+    assert app.client.get_job("digest-1").retry_policy.max_attempts == 9
     assert app.printed_within("8h") == ["sending the digest to cus_Nf3X"]
     assert app.printed_within("6h") == ["sending the digest to cus_Ab7Q"]

@@ -94,8 +94,8 @@ class OtherJobs:
     def _problem(self, job: Job) -> str:
         if (handler := self._handlers.get(job.handler)) is None:
             return (
-                f'it has no handler {job.handler}; declare a function with handler="{job.handler}", '
-                "or store the jobs again with another"
+                f"it has no handler {job.handler}; declare a function with "
+                f'handler="{job.handler}", or store the jobs again with another'
             )
         if handler.raw or job.payload_hidden:
             return ""

@@ -15,7 +15,8 @@ class Updates(Check):
     def updated(self, run, before):
         asked = self.history.asked(run.name, "update_runs")
         assert any(each.name == run.life.name for each in asked), f"nobody updated {run}"
-        assert not (run.was_assigned or run.parent), f"{run} was updated after it had started"
+        assert not run.parent, f"{run} was updated without its parent"
+        assert not run.was_assigned, f"{run} was updated after it had started"
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
         assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
 
