@@ -39,6 +39,7 @@ def _traces(module, seeds, hash_seed):
         ("product_sim.simulation", [*range(10), 134, 283]),
         # In 6, workers with different queues hear of waiting runs at the same time.
         ("product_sim.sharded.seeds", [0, 1, 6, 10]),
+        ("product_sim.long.simulation", [0, 1]),
     ],
 )
 def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds(module, seeds):
