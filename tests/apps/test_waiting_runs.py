@@ -1,5 +1,6 @@
 """Timers through deploys and failures: updating them, ending a backoff, and counting them."""
 
+import asyncio
 import json
 from datetime import timedelta
 
@@ -7,7 +8,10 @@ import pytest
 
 from tests.apps.test_deploys import declaring
 from tests.apps.test_job_sync import client, cluster, tocsin  # noqa: F401
+from tests.support.async_waiting import until
 from tocsin import FailedPrecondition, InvalidArgument, RunState
+from tocsin.testing import Cluster
+from tocsin_node.service.stalls import updates
 
 # ruff: noqa: F811
 
@@ -172,3 +176,31 @@ async def test_timers_are_counted_apart_until_they_are_due(cluster, client):
             assert f"2 ({count} for later" in tocsin(client, command).stdout
         await cluster.advance("61m")
     assert "LATER" not in tocsin(client, "job list").stdout
+
+
+async def test_an_update_reports_progress_and_survives_its_leader(monkeypatch):
+    propose, batches, seen = updates.Update._propose, [], []
+
+    async def stuck_at_the_second(self, names, *, last):
+        batches.append(names)
+        if len(batches) == 2:
+            await asyncio.Event().wait()
+        await propose(self, names, last=last)
+
+    monkeypatch.setattr(updates, "BATCH_RUNS", 3)
+    monkeypatch.setattr(updates.Update, "_propose", stuck_at_the_second)
+    async with Cluster.embedded(nodes=3) as cluster:
+        with cluster.sync_client() as client:
+            _, job, _ = deploy(client)
+            runs = [job.using(delay="1h").trigger("c", number) for number in range(8)]
+            deploy(client, params={"booking": {"choices": list(range(1, 8))}})
+        work = asyncio.create_task(cluster.client.update_runs("remind", progress=seen.append))
+        await until(lambda: len(batches) == 2)
+        await cluster.advance("3s")
+        await until(lambda: seen)
+        assert seen[0] == 2
+        await cluster.kill_leader()
+        await cluster.advance("10s")
+        done = await work
+    assert (done.moved_count, done.refused_count, list(done.refused)) == (7, 1, [runs[0].name])
+    assert max(map(len, batches)) == 3

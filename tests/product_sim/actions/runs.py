@@ -70,19 +70,6 @@ async def reschedule(sim, job):
         await sim.user_of(job).reschedule_run(name, delay=sim.rng.choice((0, 0.05, 1, 4)))
 
 
-async def edit_and_update_runs(sim, job):
-    if sim.rng.random() < 0.6:
-        await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 6)))
-    await edit(sim, job)
-    await sim.user_of(job).update_runs(job)
-
-
-async def end_a_backoff(sim, _):
-    for job in sim.jobs:
-        for name in some_runs(sim, job, "RETRY_WAIT", children=True):
-            await sim.user_of(job).reschedule_run(name, delay=0)
-
-
 async def trigger_many(sim, job):
     await sim.users["admin"].trigger_many(
         [job, *sim.rng.choices(sim.jobs, k=sim.rng.randint(1, 5))]
@@ -144,5 +131,5 @@ async def fill_the_limit(sim, job):
 ACTIONS = (
     *(trigger, trigger_later, trigger_later, reschedule, trigger_many, cancel, cancel_all),
     *(retry, retry_all, ignore_needs, cancel_and_retry, correct_and_retry, correct_and_retry),
-    *(fill_the_limit, try_some_children, edit_and_update_runs, end_a_backoff),
+    *(fill_the_limit, try_some_children),
 )
