@@ -93,6 +93,7 @@ def test_every_guarantee_names_a_test():
 @pytest.mark.parametrize("page", WRITTEN)
 def test_every_code_block_is_executed(page):
     words = {word for command, _ in commands(page) for word in command.split()}
+    words |= {word.partition(":")[0] + ".py" for word in words if ":" in word}  # MODULE:WORKER
     for block in blocks(page):
         is_read = block.file and {block.file, f"{Path(block.file).parent}/"} & words
         assert block.language in ("sh", "text") or block.has_own_test or is_read, (
