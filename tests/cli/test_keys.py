@@ -47,3 +47,40 @@ def test_mistakes_are_refused(tocsin):
     }.items():
         assert tocsin(line).exit_code == code, line
     assert not list(tocsin.client.list_runs())
+
+
+def test_a_timer_that_is_moved_by_its_key_keeps_its_input(tocsin):
+    tocsin.client.create_job(Job(name="remind", handler="h"))
+    tocsin("job trigger remind --delay 1h --key k --arg booking=7")
+    tocsin("job trigger remind --delay 1h --key newer")
+    assert tocsin("run reschedule remind --key k --delay 3h").exit_code == 0
+    run = tocsin.client.get_by_key("remind", "k")
+    assert (run.due_time.hour, json.loads(run.payload)) == (3, {"booking": 7})
+    again = "job trigger remind --delay 1h --key k"
+    assert "reschedule" not in tocsin(f"{again} --arg booking=8").stderr
+    assert "tocsin run reschedule" in tocsin(again).stderr
+
+
+def test_a_failing_timer_is_read_and_retried_by_its_key(tocsin):
+    tocsin("job create remind --handler step --max-attempts 2")
+    name = tocsin.client.trigger("remind", key="k").name  # It lacks an argument, so it fails.
+    tocsin("job trigger remind --delay 1h --key newer")
+    tocsin.advance(1)
+    for selection, code in (name, 4), ("--filter state=RETRY_WAIT", 0):
+        done = tocsin(f"run retry {selection}")
+        assert done.exit_code == code
+        assert "tocsin run reschedule RUN --now" in done.stderr
+    assert name in tocsin("run reschedule remind --key k --now").stdout
+    tocsin.advance(1)
+    assert tocsin("run wait remind --key k --timeout 1s").exit_code == 10
+    for command in "run output", "logs":
+        assert "broken" in tocsin(f"{command} remind --key k").stdout
+        assert tocsin(f"{command} remind --key typo").exit_code == 3
+    for wrong in "", "remind other", "--filter *", "remind --dry-run":
+        assert tocsin(f"run retry {wrong} --key k").exit_code == 2
+    done = tocsin("run retry remind --key k -o name")
+    assert (done.exit_code, done.stdout.split()) == (0, [name])
+
+
+def test_a_key_in_place_of_a_run_points_to_the_option(tocsin):
+    assert "JOB --key booking-7" in tocsin("run cancel booking-7").stderr

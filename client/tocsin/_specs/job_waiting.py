@@ -59,6 +59,11 @@ class WaitingRuns:
         problem = f"it has no handler {run.handler}; "
         if run.job in self._declared:
             return problem + f'declare the job with handler="{run.handler}", or use --move-runs'
+        if run.key:
+            problem += (
+                "no other job can move or cancel them by key, so after a rename declare "
+                f'name="{run.job}", handler="{run.handler}". Otherwise '
+            )
         return problem + (
             "keep an old worker until they finish, or cancel them and remove the job: "
             f"tocsin job delete {run.job} --cancel-running"

@@ -28,12 +28,14 @@ def may_be_job(name: str) -> bool:
     return is_job(name) or bool(_JOB_PART.fullmatch(name.partition("/")[2]))
 
 
-def resolve_run(client: Client, name: str, *, stale: bool = False) -> str:
-    """A run's name unchanged, or the name of a job's newest run.
+def resolve_run(client: Client, name: str, *, key: str | None = None, stale: bool = False) -> str:
+    """A run's name unchanged, or the name of a job's newest run, with `key` if given.
 
     Raises:
         NotFound: there is no such job, or it has no runs.
     """
+    if key is not None:
+        return client.get_by_key(name, key, stale_ok=stale).name
     if not may_be_job(name):
         return name
     if _RUN_PART.fullmatch(name.partition("/")[2]):  # ops/manual-backup could be either

@@ -9,12 +9,14 @@ import click
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
+from tocsin.cli._names import resolve_run
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli._values import DURATION, INSTANT, usage_errors
+from tocsin.cli._values import DURATION, INSTANT, key_option, usage_errors
 
 
 @click.command(short_help="Move a delayed run, or start it now.")
 @click.argument("name", metavar="RUN", shell_complete=_complete.jobs_and_runs)
+@key_option
 @click.option("--now", is_flag=True, help="Make the run due now, or end its backoff.")
 @click.option(
     "--at", type=INSTANT, metavar="TIME", help="Run at this time, such as 2026-11-29T07:00Z."
@@ -26,17 +28,24 @@ from tocsin.cli._values import DURATION, INSTANT, usage_errors
 @pass_settings
 @usage_errors()
 def reschedule(
-    settings: Settings, /, *, name: str, now: bool, at: datetime | None, delay: timedelta | None
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    key: str | None,
+    now: bool,
+    at: datetime | None,
+    delay: timedelta | None,
 ) -> None:
     """Change when a triggered run is due. It keeps its name and arguments.
 
     --now also starts the next attempt of any run that waits for a retry. Otherwise, a run that has
-    started or finished is refused. A hold on its job still applies.
+    started or finished is refused. A hold on its job still applies. With --key, name the job.
 
     \b
     Examples:
       tocsin run reschedule remind/manual-order-7 --delay 3h
-      tocsin run reschedule remind/manual-order-7 --now
+      tocsin run reschedule remind --key order-7 --now
     """
     if now + (at is not None) + (delay is not None) != 1:
         raise click.UsageError("give one of --now, --at and --delay")
@@ -44,6 +53,8 @@ def reschedule(
         raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
     at = at and in_zone(at, None, option="--at")
     with settings.client() as client:
+        if key is not None:
+            name = resolve_run(client, name, key=key)
         run = client.reschedule_run(name, at=at, delay=0 if now else delay)
 
     def show() -> None:

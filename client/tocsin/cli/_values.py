@@ -101,3 +101,5 @@ def _key(text: str) -> str:
 
 
 KEY = Parsed("key", _key)
+
+key_option = click.option("--key", type=KEY, help="Use the job's newest run with this key.")

@@ -19,6 +19,7 @@ from tocsin.cli._options import (
     pass_settings,
     timeout_option,
 )
+from tocsin.cli._values import key_option
 from tocsin.errors import InvalidArgument, NotAllowed, NotFound
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ _ERASE_LINE = "\r\x1b[K"
 
 @click.command(short_help="Print or follow the log of a run.")
 @click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs_and_runs)
+@key_option
 @click.option("-f", "--follow", is_flag=True, help="Keep printing until the attempt ends.")
 @click.option(
     "--attempt",
@@ -41,7 +43,9 @@ _ERASE_LINE = "\r\x1b[K"
 @endpoint_option
 @timeout_option
 @pass_settings
-def logs(settings: Settings, /, *, name: str, follow: bool, attempt: int | None) -> None:
+def logs(
+    settings: Settings, /, *, name: str, key: str | None, follow: bool, attempt: int | None
+) -> None:
     """Print a command's output, or what a Python handler logged.
 
     For a job, prints its latest run that has started. With --follow, waits for a pending run if
@@ -54,6 +58,8 @@ def logs(settings: Settings, /, *, name: str, follow: bool, attempt: int | None)
       tocsin logs hello/20261129T070000Z --attempt 1 > attempt-1.log
     """
     with settings.client() as client:
+        if key is not None:
+            name = _names.resolve_run(client, name, key=key)
         run = _run_name(client, name, follow)
         _print(client.read_log(run, attempt=attempt, follow=follow))
 

@@ -43,7 +43,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._run_export import export
 from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
-from tocsin.cli._values import DURATION, KEY
+from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
 
@@ -55,6 +55,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 LIST_LIMIT = 100
 OUTDATED_CHECKS_MAX = 50  # runs whose definition `retry` compares with their job's
 
+_BACKOFF_HINT = (
+    "hint: only finished runs are retried; to end a backoff, use tocsin run reschedule RUN --now"
+)
 _OUTPUT_ROLES = {"operator", "editor", "admin"}
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
@@ -222,7 +225,7 @@ def _last(run: Run, field: str) -> str:
 
 @run.command(short_help="Show a run and its attempts.")
 @_NAME
-@click.option("--key", type=KEY, help="Show the job's newest run with this key.")
+@key_option
 @stale_option
 @global_options
 @pass_settings
@@ -246,10 +249,11 @@ def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> No
 
 @run.command("output", short_help="Print a run's output.")
 @_NAME
+@key_option
 @stale_option
 @global_options
 @pass_settings
-def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
+def output_(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> None:
     """Print a shell command's output or an HTTP response body.
 
     For other handlers, prints the raw result. If the run has no result, prints the output,
@@ -261,7 +265,7 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
       tocsin run output hello/20261129T070000Z > report.txt
     """
     with settings.client() as client:
-        found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
+        found = client.get_run(resolve_run(client, name, key=key, stale=stale), stale_ok=stale)
         refuse_parent(found)
         if (
             found.attempts
@@ -398,6 +402,7 @@ def print_change(settings: Settings, run: Run) -> None:
 
 @run.command(short_help="Wait for a run to finish.")
 @_NAME
+@key_option
 @click.option(
     "--timeout",
     type=DURATION,
@@ -408,7 +413,13 @@ def print_change(settings: Settings, run: Run) -> None:
 @pass_settings
 @click.pass_context
 def wait(
-    ctx: click.Context, settings: Settings, /, *, name: str, timeout: timedelta | None
+    ctx: click.Context,
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    key: str | None,
+    timeout: timedelta | None,
 ) -> None:
     """Wait for a run to finish.
 
@@ -419,11 +430,11 @@ def wait(
     Examples:
       tocsin run wait hello/20261129T070000Z --timeout 5m && echo done
     """
-    if may_be_job(name):
+    if key is not None or may_be_job(name):
         began = time.monotonic()
         limit_s = settings.timeout_s if timeout is None else timeout.total_seconds()
         with replace(settings, timeout_s=max(limit_s, READ_WITHIN_S)).client() as client:
-            name = resolve_run(client, name)
+            name = resolve_run(client, name, key=key)
         if timeout is not None:
             timeout = max(timedelta(), timeout - timedelta(seconds=time.monotonic() - began))
     with settings.client() as client:
@@ -504,10 +515,7 @@ def cancel(
       tocsin run cancel --filter '*' --job billing/ --yes
     """
     if keys:
-        jobs = [*names, *filter(None, [bulk["job"]])]
-        if len(jobs) != 1 or bulk["filter_"] is not None or bulk["dry_run"]:
-            raise click.UsageError("--key needs one job, and takes no --filter or --dry-run")
-        _cancel_keys(settings, jobs[0], keys, reason)
+        _cancel_keys(settings, _job_of_key(names, bulk), keys, reason)
         return
     if _by_filter(names, bulk["filter_"], bulk["job"]):
         _sweep(
@@ -526,10 +534,20 @@ def cancel(
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     for name in filter(is_job, names):
         every = f"tocsin run cancel --filter '*' --job {name}"
-        raise click.UsageError(f"{name} is a job, not a run; for all of its runs: {every}")
+        raise click.UsageError(
+            f"{name} is a job, not a run; for all of its runs: {every}; "
+            f"if it is a key: tocsin run cancel JOB --key {name}"
+        )
     with settings.client() as client:
         results = client.cancel_runs(names, reason=reason)
     _show_results(ctx, settings, results, done="cancel requested")
+
+
+def _job_of_key(names: Sequence[str], bulk: dict[str, Any]) -> str:
+    jobs: list[str] = [*names, *filter(None, [bulk["job"]])]
+    if len(jobs) != 1 or bulk["filter_"] is not None or bulk["dry_run"]:
+        raise click.UsageError("--key needs one job, and takes no --filter or --dry-run")
+    return jobs[0]
 
 
 def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str) -> None:
@@ -545,6 +563,7 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
 
 @run.command(short_help="Retry failed or cancelled runs.")
 @click.argument("names", nargs=-1, metavar="[RUN|JOB...]", shell_complete=_complete.jobs_and_runs)
+@key_option
 @click.option("--current", is_flag=True, help="Use the job's current definition.")
 @click.option(
     "--ignore-needs",
@@ -560,7 +579,9 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
 @global_options
 @pass_settings
 @click.pass_context
-def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **bulk: Any) -> None:
+def retry(
+    ctx: click.Context, settings: Settings, /, *, names: Sequence[str], key: str | None, **bulk: Any
+) -> None:
     """Requeue failed or cancelled runs with a full set of attempts.
 
     A job's name means its newest run. A run keeps its idempotency key. It also keeps its original
@@ -578,7 +599,13 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
       tocsin run retry --filter 'state=FAILED ended>=2026-11-29T07:00:00Z' --dry-run
       tocsin run retry --filter state=FAILED --job billing/report --yes
     """
-    if _by_filter(names, bulk["filter_"], bulk["job"]):
+    if key is not None:
+        job = _job_of_key(names, bulk)
+        with settings.client() as client:
+            names = [resolve_run(client, job, key=key)]
+    elif _by_filter(names, bulk["filter_"], bulk["job"]):
+        if "state=RETRY_WAIT" in bulk["filter_"].split():
+            _output.note(_BACKOFF_HINT)
         if bulk["downstream"]:
             raise click.UsageError("--downstream needs the names of runs, not a --filter")
         if not bulk["current"]:
@@ -762,6 +789,8 @@ def _show_results(
             "hint: tocsin namespace usage shows the quotas and limits; repeat the command when "
             "there is room"
         )
+    if "RUN_NOT_ENDED" in refusals:
+        _output.note(_BACKOFF_HINT)
     if refusals:
         ctx.exit(3 if set(refusals) == {"RUN_NOT_FOUND"} else 4)
 

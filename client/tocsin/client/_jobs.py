@@ -21,6 +21,7 @@ from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._handlers import JobFields, job_of, with_overlap_for_needs
 from tocsin.client._later import later_request, pause_end
+from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import TIMERS_SCHEMA, Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, is_timer, trigger_all
@@ -287,7 +288,7 @@ class JobCalls(RunCalls):
             >>> print(client.get_job("report").next_fire_time)
             2027-01-01 07:00:00+00:00
         """
-        request = job_pb2.GetJobRequest(name=name, stale_ok=stale_ok)
+        request = job_pb2.GetJobRequest(name=to_name(name), stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
@@ -297,7 +298,7 @@ class JobCalls(RunCalls):
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.GetJobRequest(name=name)
+        request = job_pb2.GetJobRequest(name=to_name(name))
         response = await self._pool.call(lambda s: s.jobs.GetJob, request, within=self.timeout)
         return list(response.dependants)
 
@@ -347,7 +348,7 @@ class JobCalls(RunCalls):
             []
         """
         request = job_pb2.DeleteJobRequest(
-            name=name,
+            name=to_name(name),
             etag=etag,
             cancel_active_runs=cancel_active_runs,
             request_id=request_id_or_new(request_id),
@@ -386,7 +387,7 @@ class JobCalls(RunCalls):
             False
         """
         request = job_pb2.PauseJobRequest(
-            name=name,
+            name=to_name(name),
             note=note,
             hold=hold,
             resume_time=pause_end(until),
@@ -412,7 +413,7 @@ class JobCalls(RunCalls):
             NotFound: The job does not exist.
         """
         request = job_pb2.ResumeJobRequest(
-            name=name, skip=skip, request_id=request_id_or_new(request_id)
+            name=to_name(name), skip=skip, request_id=request_id_or_new(request_id)
         )
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
@@ -539,6 +540,12 @@ class JobCalls(RunCalls):
             ['JOB_NOT_FOUND']
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
+        for number, each in enumerate(wanted):
+            if not isinstance(each, Trigger):
+                raise TypeError(
+                    f"triggers[{number}]: got {type(each).__name__}, expected a job's name, a "
+                    "Trigger, or the result of a declared function's prepare(...)"
+                )
         own_ids = {request_id_or_new(each.request_id) for each in wanted if each.request_id}
         # Check before the first batch, so that a refusal creates no run.
         if any(map(is_timer, wanted)):
@@ -620,7 +627,9 @@ class JobCalls(RunCalls):
             NotFound: The job does not exist.
         """
         ranges: list[OccurrenceRange] = []
-        request = job_pb2.ListOccurrencesRequest(name=name, page_size=10_000, stale_ok=stale_ok)
+        request = job_pb2.ListOccurrencesRequest(
+            name=to_name(name), page_size=10_000, stale_ok=stale_ok
+        )
         if from_time is not None:
             request.from_time.CopyFrom(_convert.timestamp(from_time))
         if to_time is not None:
@@ -680,7 +689,7 @@ class JobCalls(RunCalls):
             >>> [each.is_nominal for each in client.explain("report", "2027-01-01T07:30")]
             [False]
         """
-        request = job_pb2.ExplainOccurrenceRequest(name=name, stale_ok=stale_ok)
+        request = job_pb2.ExplainOccurrenceRequest(name=to_name(name), stale_ok=stale_ok)
         if isinstance(time, str):
             request.local_time = time
         elif time.tzinfo is None:
@@ -730,7 +739,7 @@ class JobCalls(RunCalls):
             7
         """
         request = job_pb2.BackfillJobRequest(
-            name=name,
+            name=to_name(name),
             from_time=_convert.timestamp(from_time),
             max_concurrent_runs=max_concurrent_runs,
             again=again,
@@ -751,7 +760,7 @@ class JobCalls(RunCalls):
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.GetBackfillRequest(name=name, stale_ok=stale_ok)
+        request = job_pb2.GetBackfillRequest(name=to_name(name), stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetBackfill, request, within=self.timeout)
         return _convert.read_optional(Backfill, response, "backfill")
 
@@ -764,7 +773,9 @@ class JobCalls(RunCalls):
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.CancelBackfillRequest(name=name, request_id=request_id_or_new(request_id))
+        request = job_pb2.CancelBackfillRequest(
+            name=to_name(name), request_id=request_id_or_new(request_id)
+        )
         response = await self._pool.call(
             lambda s: s.jobs.CancelBackfill, request, within=self.timeout
         )

@@ -9,6 +9,7 @@ from tocsin._convert.params import to_key
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.client._later import needing_release
+from tocsin.client._names import to_name
 from tocsin.types import Run
 from tocsin.v1 import job_pb2
 
@@ -26,7 +27,7 @@ class KeyCalls(ServiceCalls):
             >>> print(client.get_by_key("report", "order-7").state)
             PENDING
         """
-        request = job_pb2.GetByKeyRequest(name=job, key=to_key(key), stale_ok=stale_ok)
+        request = job_pb2.GetByKeyRequest(name=to_name(job), key=to_key(key), stale_ok=stale_ok)
         with needing_release("0.5.0", "find a run by its key", ""):
             found = await self._pool.call(lambda s: s.jobs.GetByKey, request, within=self.timeout)
         return _convert.from_run(found.run)
@@ -54,7 +55,7 @@ class KeyCalls(ServiceCalls):
         """
         is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
         request = job_pb2.CancelByKeyRequest(
-            name=job,
+            name=to_name(job),
             keys=list(map(to_key, keys)) if is_many else [to_key(keys)],
             reason=reason,
             request_id=request_id_or_new(request_id),

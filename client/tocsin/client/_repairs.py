@@ -8,6 +8,7 @@ from datetime import datetime
 from tocsin import _convert
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
+from tocsin.client._names import to_name
 from tocsin.types import Repair
 from tocsin.v1 import job_pb2
 
@@ -47,7 +48,7 @@ class RepairCalls(ServiceCalls):
             0
         """
         request = job_pb2.RepairJobRequest(
-            name=name,
+            name=to_name(name),
             from_time=_convert.timestamp(from_time),
             other_jobs=[other_jobs] if isinstance(other_jobs, str) else other_jobs,
             validate_only=validate_only,

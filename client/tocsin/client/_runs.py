@@ -15,6 +15,7 @@ from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._filter_warnings import undeclared
+from tocsin.client._names import to_name
 from tocsin.errors import DeadlineExceeded, Overloaded, RevisionCompacted, Unavailable
 from tocsin.types import ExportPage, ItemResult, Run, RunChanges, WideChange
 from tocsin.v1 import run_pb2
@@ -62,7 +63,7 @@ class RunCalls(ServiceCalls):
             ['default/report/manual-1']
         """
         request = run_pb2.ListRunsRequest(
-            parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
+            parent=to_name(parent), filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
         )
         is_empty = True
         async for page in self._pages(lambda s: s.runs.ListRuns, request):
@@ -109,7 +110,9 @@ class RunCalls(ServiceCalls):
         revision = from_revision
 
         def request() -> run_pb2.WatchRunsRequest:
-            return run_pb2.WatchRunsRequest(parent=parent, filter=filter, from_revision=revision)
+            return run_pb2.WatchRunsRequest(
+                parent=to_name(parent), filter=filter, from_revision=revision
+            )
 
         while True:
             try:
@@ -142,7 +145,7 @@ class RunCalls(ServiceCalls):
             InvalidArgument: The cursor belongs to another export.
         """
         request = run_pb2.ExportRunsRequest(
-            parent=parent, filter=filter, cursor=cursor, page_size=PAGE_SIZE
+            parent=to_name(parent), filter=filter, cursor=cursor, page_size=PAGE_SIZE
         )
         began = False
         while True:
@@ -333,7 +336,7 @@ class RunCalls(ServiceCalls):
         """
         request = run_pb2.CancelRunsRequest(
             filter=filter,
-            parent=parent,
+            parent=to_name(parent),
             reason=reason,
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
@@ -368,7 +371,7 @@ class RunCalls(ServiceCalls):
             filter=filter,
             current_definition=current_definition,
             ignore_needs=ignore_needs,
-            parent=parent,
+            parent=to_name(parent),
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
         )

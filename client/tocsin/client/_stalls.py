@@ -8,6 +8,7 @@ from datetime import datetime
 from tocsin import _convert
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client._base import ServiceCalls
+from tocsin.client._names import to_name
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
 from tocsin.types import Job, RunUpdate
@@ -76,7 +77,7 @@ class StallCalls(ServiceCalls):
             0
         """
         request = job_pb2.DismissFailuresRequest(
-            name=name,
+            name=to_name(name),
             from_time=None if from_time is None else _convert.timestamp(from_time),
             to_time=None if to_time is None else _convert.timestamp(to_time),
             request_id=request_id_or_new(request_id),
@@ -103,7 +104,7 @@ class StallCalls(ServiceCalls):
         """
         count = 0
         while True:
-            request = job_pb2.MoveRunsRequest(name=name, request_id=new_request_id())
+            request = job_pb2.MoveRunsRequest(name=to_name(name), request_id=new_request_id())
             done = await self._pool.call(lambda s: s.jobs.MoveRuns, request, within=self.timeout)
             count += done.moved_count
             if not done.has_more:
@@ -134,7 +135,7 @@ class StallCalls(ServiceCalls):
             {}
         """
         request = job_pb2.MoveRunsRequest(
-            name=name, request_id=request_id_or_new(request_id), current_definition=True
+            name=to_name(name), request_id=request_id_or_new(request_id), current_definition=True
         )
         await self._require_fields(request)
         while True:

@@ -245,6 +245,8 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.queue == value
         if key == "handler" and HANDLER.fullmatch(value):
             return lambda run, spec: spec.handler == value
+        if key == "handler" and value.endswith("*") and HANDLER.fullmatch(value[:-1]):
+            return lambda run, spec: spec.handler.startswith(value[:-1])
     _unknown(str(term), RUN_TERMS, faults)
     return None
 

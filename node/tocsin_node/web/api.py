@@ -83,6 +83,10 @@ def _check_objects(document: object, kind: Descriptor, path: str = "") -> None:
             if field.type == field.TYPE_BYTES:
                 if not (isinstance(item, str) and openapi.BASE64.fullmatch(item)):
                     raise InvalidArgument("expected base64", reason="FIELD_INVALID", field=name)
+            elif field.type == field.TYPE_STRING and not isinstance(item, str):
+                advice = "; encode the object as JSON text" if isinstance(item, dict) else ""
+                message = f"{name}: expected a string{advice}"
+                raise InvalidArgument(message, reason="FIELD_INVALID", field=name)
             elif inner and inner.file.package == kind.file.package and not openapi.is_map(inner):
                 _check_objects(item, inner, f"{name}.")
 

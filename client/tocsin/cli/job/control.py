@@ -185,6 +185,11 @@ def trigger(
             )
         elif run.replaced or run.kept:
             _output.note(f"{'kept' if run.kept else 'replaced'} the waiting run of this key")
+            if run.replaced and payload is None and not (params or args or env):
+                _output.note(
+                    "note: any input that it had is replaced by the job's own; to change only "
+                    "the time, use tocsin run reschedule JOB --key KEY"
+                )
         if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
         if needed := ", ".join(needed_by(client, run.job)):

@@ -1,0 +1,12 @@
+"""Checks the job names that callers pass."""
+
+from __future__ import annotations
+
+
+def to_name(name: str) -> str:
+    """The name, unless it is a function, for which protobuf's own error gives no cause."""
+    if callable(name):
+        own, job = getattr(name, "__name__", "given"), getattr(name, "name", None)
+        advice = f"; pass {job!r}" if isinstance(job, str) else ""
+        raise TypeError(f"expected the name of a job, not the function {own}{advice}")
+    return name
