@@ -93,7 +93,6 @@ def test_every_guarantee_names_a_test():
 @pytest.mark.parametrize("page", WRITTEN)
 def test_every_code_block_is_executed(page):
     words = {word for command, _ in commands(page) for word in command.split()}
-    words |= {word.replace(":worker", ".py") for word in words}  # MODULE:worker imports the file.
     words |= {word.partition(":")[0] + ".py" for word in words if ":" in word}  # MODULE:WORKER
     for block in blocks(page):
         is_read = block.file and {block.file, f"{Path(block.file).parent}/"} & words
