@@ -57,7 +57,7 @@ def test_usage_accepts_a_namespace_with_its_slash(tocsin, client):
 @pytest.mark.parametrize("command", ["export", "list"])
 @pytest.mark.parametrize("denied", [False, True])
 def test_a_namespace_without_its_slash_gets_a_suggestion(tocsin, client, denied, command):
-    client.list_jobs = lambda parent, stale_ok: [make_job("search/a")] if parent == "search" else []
+    client.list_jobs = lambda parent="", **_: [make_job("search/a")] if parent == "search" else []
     if denied:
         client.list_runs = _raising(NotAllowed("needs viewer:default", reason="PERMISSION_DENIED"))
     assert "write" not in tocsin("run", command, "typo").stderr
