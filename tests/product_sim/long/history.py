@@ -58,6 +58,7 @@ class Life:
     uid: int
     create_ms: int
     mark_ms: int
+    is_after: bool = False
     paused: bool = False
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
@@ -176,7 +177,7 @@ class History:
             self.jobs.pop(name, None)
             return
         if name not in self.jobs:
-            life = Life(name, job.uid, job.mark_time_ms, job.mark_time_ms)
+            life = Life(name, job.uid, job.mark_time_ms, job.mark_time_ms, bool(job.template.after))
             self.jobs[name] = self._lives[name] = life
         life = self.jobs[name]
         for ms in self.scheduled(life, life.mark_ms, job.mark_time_ms):
@@ -249,6 +250,8 @@ class History:
         shown, result = run.shown, run.state.lower()
         self.ended.append(run)
         self._tell("ended", run, f"{run.state} {shown.reason}")
+        # Retrying a covering run does not repair a time that has succeeded on its own.
+        repaired = [t for t in run.times if len(run.times) == 1 or t.result != "succeeded"]
         never_started = result == "cancelled" and not shown.last_token
         for time in run.times:
             time.unfinished.remove(run)
@@ -259,15 +262,15 @@ class History:
             time.result, time.input_index = result, run.input_index
             time.end_index, time.ran_again = self.index, "~" in shown.name
         if result == "succeeded" and shown.origin.rerun in self.repairs:
-            self._outdate(run, shown.origin.rerun)
+            self._outdate(run, repaired, shown.origin.rerun)
 
-    def _outdate(self, run, repair):
+    def _outdate(self, run, repaired, repair):
         """pipelines.md: a time that needs a repaired one runs again, if the user may run it."""
         for life in self.jobs.values():
             is_below = any(need.job == run.life.name for need in self._sim.jobs[life.name].needs)
             if is_below and self._sim.users[self.repairs[repair]].may_use(life.name):
                 for time in life.times.values():
-                    if any(each in run.times for each in self.inputs(time)):
+                    if any(each in repaired for each in self.inputs(time)):
                         time.outdated_index = max(time.outdated_index, repair)
 
     def _tell(self, event, subject, *details):

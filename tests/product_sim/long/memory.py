@@ -1,5 +1,7 @@
 """What the manual lets the cluster forget, or call out of date."""
 
+from itertools import pairwise
+
 from tests.product_sim.long.schedules import DAY_MS
 from tocsin_node.core.store import ledger, retention
 
@@ -21,13 +23,20 @@ def is_crowded_out(history, time):
     versions = sum(ms >= time.ms for ms in life.versions.values())
     later = [each for each in life.times.values() if each.ms >= time.ms]
     unusual = sum(not each.is_plain for each in later)
+    if life.is_after:  # Only evenly spaced times with the same result share a series.
+        steps = (b - a for a, b in pairwise(sorted(each.ms for each in later)))
+        return sum(a != b for a, b in pairwise(steps)) + 2 * unusual >= retention.RESULTS_MAX
     return (
         versions > ledger.SPANS_MAX
         or unusual > retention.RESULTS_MAX
         or versions + 2 * unusual >= ledger.RANGES_MAX
-        or unusual + sum(may_be_stale(history, each) for each in later if each.is_plain)
-        > retention.OUT_OF_DATE_MAX
+        or sum(_may_have_been_marked(history, each) for each in later) > retention.OUT_OF_DATE_MAX
     )
+
+
+def _may_have_been_marked(history, time):
+    """A repair also marks a time whose first run is still waiting for the repaired input."""
+    return not time.is_plain or time.outdated_index > 0 or may_be_stale(history, time)
 
 
 def may_be_stale(history, time):
