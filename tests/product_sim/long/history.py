@@ -226,7 +226,9 @@ class History:
             found = self.scheduled(above, period.from_ms - 1, period.to_ms)
         else:
             found = self.scheduled(life, period.from_ms - 1, period.to_ms)
-        times = [life.times.setdefault(ms, Time(life.name, ms)) for ms in found]
+        # A time that an `after` job inherits from a rerun was a gap in its results until now.
+        is_plain = all(each.is_first for each in upstream)
+        times = [life.times.setdefault(ms, Time(life.name, ms, is_plain=is_plain)) for ms in found]
         return [time for time in times if time not in run.times]
 
     def _queue(self, run, times):
