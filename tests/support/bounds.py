@@ -201,6 +201,7 @@ EXEMPT = {
     ],
     "spreads values, and limits nothing": [
         "rules.retry._JITTER_PERMILLE",
+        "store.large_dict.STAGGER_EVERY",
         "store.run_index.FINISHED_SHIFT",
         "store.versions.PARTS",
     ],

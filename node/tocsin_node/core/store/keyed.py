@@ -29,6 +29,9 @@ class KeyedRuns:
         own = self._newest.get(job)
         return own.get(key, "") if own else ""
 
+    def of_job(self, job: str) -> dict[str, str] | None:
+        return self._newest.get(job)
+
     def names(self, job: str, key: str) -> list[str]:
         """All the stored runs of a key, oldest first."""
         return [*self.superseded.get((job, key), ()), *filter(None, [self.newest(job, key)])]

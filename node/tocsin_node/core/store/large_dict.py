@@ -1,4 +1,4 @@
-"""Makes very large dicts resize faster.
+"""Makes very large dicts resize faster, and at different times.
 
 CPython stores no hashes in a dict whose keys are all strings, so a resize reads every string. That
 blocks the event loop for 50 to 100 ms at 100,000 keys, and several times longer at a million. A
@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
+STAGGER_EVERY = 64  # keys that are added between calls of `stagger`
+
 _Table = TypeVar("_Table", bound=dict[Any, Any])
 
 
@@ -18,3 +20,16 @@ def keep_hashes(table: _Table) -> _Table:
     table[None] = None
     del table[None]
     return table
+
+
+def stagger(*tables: object) -> None:
+    """Keeps dicts that grow in step from resizing together. Their contents do not change.
+
+    CPython resizes a dict when its entries are used up, and does not reuse a deleted one. Each
+    table therefore wastes a different number of entries. None may have the empty string as a key.
+    """
+    for waste, table in enumerate(tables, start=1):
+        if isinstance(table, dict):
+            for _ in range(waste):
+                table[""] = None
+                del table[""]

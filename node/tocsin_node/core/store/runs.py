@@ -20,6 +20,7 @@ from tocsin_node.core.store.counters import key_name
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
+from tocsin_node.core.store.large_dict import STAGGER_EVERY, stagger
 from tocsin_node.core.store.last_runs import index_failed, last_stored, note_eviction
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
@@ -49,6 +50,8 @@ def put_run(state: State, run: Run) -> None:
         state.keyed.put(run)
     if before is None:
         own.runs = added(own.runs, name)
+        if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
+            stagger(state.runs, state.waiting, own.runs, own.pending, state.keyed.of_job(run.job))
     elif before.stage.state is run.stage.state:
         return
     else:
