@@ -164,7 +164,7 @@ async def test_a_held_up_run_is_explained_behind_many_timers(cluster, client, mo
 async def test_timers_are_counted_apart_until_they_are_due(cluster, client):
     _, job, _ = deploy(client)
     first, second = (job.using(delay=timedelta(hours=n)).trigger("c", n) for n in (1, 2))
-    assert client.get_job("remind").waits_for_time
+    assert client.get_job("remind").only_deferred
     for count, run in (2, first), (1, second):
         (found,), queue = client.list_jobs(), client.get_queue("default")
         assert (found.active_run_count, found.deferred_run_count) == (2, count)

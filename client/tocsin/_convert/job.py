@@ -244,7 +244,7 @@ def from_job(message: job_pb2.Job) -> Job:
         first_unrepaired_time=optional_time(message, "first_unrepaired_time"),
         last_unrepaired_time=optional_time(message, "last_unrepaired_time"),
         waits_for=message.waits_for,
-        waits_for_time=message.waits_for_time,
+        only_deferred=message.only_deferred,
         stalls=tuple(read(Stall, each) for each in message.stalls),
         exclusions=tuple(message.exclusions),
         on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),

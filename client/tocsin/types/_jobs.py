@@ -262,7 +262,7 @@ class Job:
         deferred_run_count: Output only. How many of those were triggered for a time that has not
             come. Only `get_job` and `list_jobs` set it.
         next_deferred_time: Output only. When the first of them is due.
-        waits_for_time: Output only. `waits_for` names only that time, so nothing is held up.
+        only_deferred: Output only. `waits_for` names only that time, so nothing is held up.
         finished: Output only. Its schedules have all ended, or it has reached `max_runs`.
         occurrence_run_count: Output only. The number of occurrences that ran or were covered.
         description: What the job is for. At most 1,024 characters.
@@ -356,7 +356,7 @@ class Job:
     active_run_count: int = 0
     deferred_run_count: int = 0
     next_deferred_time: datetime | None = None
-    waits_for_time: bool = False
+    only_deferred: bool = False
     finished: bool = False
     occurrence_run_count: int = 0
     description: str = ""

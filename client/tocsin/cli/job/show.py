@@ -174,7 +174,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("active runs", with_later(job.active_run_count, job.deferred_run_count)),
             *([("next timer", shown_instant(due))] if (due := job.next_deferred_time) else []),
             *_stalls.fields(job),
-            *([("wait reason", job.waits_for)] if job.waits_for and not job.waits_for_time else []),
+            *([("wait reason", job.waits_for)] if job.waits_for and not job.only_deferred else []),
             *(
                 [("dead letters", f"{job.dead_letter_count} failed permanently")]
                 if job.dead_letter_count

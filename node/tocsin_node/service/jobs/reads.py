@@ -100,7 +100,7 @@ class JobReads(ServiceBase):
         proto.waits_for = "; ".join(filter(None, reasons))
         if proto.deferred_run_count and not proto.waits_for:
             proto.waits_for = for_later(proto.next_deferred_time.ToMilliseconds())
-            proto.waits_for_time = True
+            proto.only_deferred = True
         if job.paused:
             state, now_ms = self._replica.state, self._replica.clock.now_ms()
             proto.held_run_count = _pauses.held_count(state, name, now_ms)
