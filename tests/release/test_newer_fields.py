@@ -38,6 +38,7 @@ EXEMPT = {
     """,
     "it offers a feature, or is sent only after the leader has offered one": """
         Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
+        Hello.reads_pace Hello.fleet_return
         Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
         Completions.Item.withdrawn ApplyJobsRequest.columns
     """,

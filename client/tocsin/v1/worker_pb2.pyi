@@ -5,9 +5,9 @@ The worker session: one stream per worker process, on which the leader assigns r
 docs/reference/worker-protocol.md for the full protocol.
 
 The server's first frame is Welcome or Redirect. Each side sends at least one frame a second, and
-may treat the other as dead after three seconds of silence. Leases are sent as durations: a
-worker computes each deadline on its own clock, from the time that it sent the acknowledged
-heartbeat.
+may treat the other as dead after three seconds of silence, unless the session has a `Pace`.
+Leases are sent as durations: a worker computes each deadline on its own clock, from the time
+that it sent the acknowledged heartbeat.
 
 A worker acknowledges an assignment within 2 seconds, with a credit or a heartbeat that names it.
 Otherwise the run is released without using an attempt. So a worker must not start a handler
@@ -358,6 +358,8 @@ class Hello(_message.Message):
     FEATURES_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     READS_SHARDS_FIELD_NUMBER: _builtins.int
+    READS_PACE_FIELD_NUMBER: _builtins.int
+    FLEET_RETURN_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -392,6 +394,8 @@ class Hello(_message.Message):
     """The worker reads `Shards` and `Backlog`, and keeps a session with every shard. Without this,
     namespaces that use its queues are kept in the home shard.
     """
+    reads_pace: _builtins.bool
+    """The worker follows `Pace` and `HeartbeatAck.prompt`, which makes it much cheaper while idle."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues to take runs from, at most 1,000. Default: `default`."""
@@ -414,6 +418,10 @@ class Hello(_message.Message):
         only to a worker that names it. At most 64 names; unknown ones are ignored.
         """
 
+    @_builtins.property
+    def fleet_return(self) -> _duration_pb2.Duration:
+        """The `Pace.fleet_return` of the previous session, if it had one. At most 100 seconds are used."""
+
     def __init__(
         self,
         *,
@@ -433,14 +441,63 @@ class Hello(_message.Message):
         features: _abc.Iterable[_builtins.str] | None = ...,
         host: _builtins.str = ...,
         reads_shards: _builtins.bool = ...,
+        reads_pace: _builtins.bool = ...,
+        fleet_return: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_shards", b"reads_shards", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_shards", b"reads_shards", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Hello: _TypeAlias = Hello  # noqa: Y015
+
+@_typing.final
+class Pace(_message.Message):
+    """Slows down a session of a large fleet. The leader then sends no keepalives, so its silence counts
+    only from a heartbeat to its next frame. The durations already include jitter.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INTERVAL_FIELD_NUMBER: _builtins.int
+    RETURN_AFTER_FIELD_NUMBER: _builtins.int
+    FLEET_RETURN_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    membership_index: _builtins.int
+    """As in `ListEndpointsResponse`, so that the worker need not poll for new members."""
+    @_builtins.property
+    def interval(self) -> _duration_pb2.Duration:
+        """The time from the answered Heartbeat or Hello to the next heartbeat, at most 30 seconds. While
+        the worker holds leases, it also sends one every twelfth of the shortest lease, kept within 0.8
+        to 2.5 seconds.
+        """
+
+    @_builtins.property
+    def return_after(self) -> _duration_pb2.Duration:
+        """How long a worker without leases waits before it reconnects, so that those with work reach a new
+        leader first. At most 60 seconds.
+        """
+
+    @_builtins.property
+    def fleet_return(self) -> _duration_pb2.Duration:
+        """How long all workers may need to reach a new leader. Pass it on in the next Hello."""
+
+    def __init__(
+        self,
+        *,
+        interval: _duration_pb2.Duration | None = ...,
+        return_after: _duration_pb2.Duration | None = ...,
+        fleet_return: _duration_pb2.Duration | None = ...,
+        membership_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "return_after", b"return_after"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "membership_index", b"membership_index", "return_after", b"return_after"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Pace: _TypeAlias = Pace  # noqa: Y015
 
 @_typing.final
 class Welcome(_message.Message):
@@ -461,6 +518,7 @@ class Welcome(_message.Message):
     SHARDS_FIELD_NUMBER: _builtins.int
     RELAYED_FIELD_NUMBER: _builtins.int
     HOST_REFUSAL_FIELD_NUMBER: _builtins.int
+    PACE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -501,6 +559,10 @@ class Welcome(_message.Message):
     def shards(self) -> Global___Shards:
         """Set only if Hello sets `reads_shards`."""
 
+    @_builtins.property
+    def pace(self) -> Global___Pace:
+        """Replaces `heartbeat_interval` until a heartbeat is acknowledged. Only if Hello sets `reads_pace`."""
+
     def __init__(
         self,
         *,
@@ -517,10 +579,11 @@ class Welcome(_message.Message):
         shards: Global___Shards | None = ...,
         relayed: _builtins.bool = ...,
         host_refusal: _builtins.str = ...,
+        pace: Global___Pace | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "shards", b"shards"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "pace", b"pace", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1005,8 +1068,12 @@ class HeartbeatAck(_message.Message):
     SEQ_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     CANCELS_FIELD_NUMBER: _builtins.int
+    PACE_FIELD_NUMBER: _builtins.int
+    PROMPT_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """The `seq` of the heartbeat. 0 is a keepalive, which renews nothing."""
+    prompt: _builtins.bool
+    """Runs are ready: send a heartbeat now, to show that the worker is alive. Only in a paced session."""
     @_builtins.property
     def lost(self) -> _containers.RepeatedCompositeFieldContainer[Global___Lease]:
         """Leases that have ended. Stop these immediately: another worker may have their runs."""
@@ -1015,16 +1082,22 @@ class HeartbeatAck(_message.Message):
     def cancels(self) -> _containers.RepeatedCompositeFieldContainer[Global___Cancel]:
         """Attempts whose runs were cancelled."""
 
+    @_builtins.property
+    def pace(self) -> Global___Pace:
+        """Unless `seq` is 0, the session's new pace; unset ends the last one. Only if Hello sets `reads_pace`."""
+
     def __init__(
         self,
         *,
         seq: _builtins.int = ...,
         lost: _abc.Iterable[Global___Lease] | None = ...,
         cancels: _abc.Iterable[Global___Cancel] | None = ...,
+        pace: Global___Pace | None = ...,
+        prompt: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pace", b"pace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancels", b"cancels", "lost", b"lost", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancels", b"cancels", "lost", b"lost", "pace", b"pace", "prompt", b"prompt", "seq", b"seq"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,9 +5,9 @@ The worker session: one stream per worker process, on which the leader assigns r
 docs/reference/worker-protocol.md for the full protocol.
 
 The server's first frame is Welcome or Redirect. Each side sends at least one frame a second, and
-may treat the other as dead after three seconds of silence. Leases are sent as durations: a
-worker computes each deadline on its own clock, from the time that it sent the acknowledged
-heartbeat.
+may treat the other as dead after three seconds of silence, unless the session has a `Pace`.
+Leases are sent as durations: a worker computes each deadline on its own clock, from the time
+that it sent the acknowledged heartbeat.
 
 A worker acknowledges an assignment within 2 seconds, with a credit or a heartbeat that names it.
 Otherwise the run is released without using an attempt. So a worker must not start a handler
