@@ -29,7 +29,7 @@ EXEMPT = {
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications ListStallsRequest.undone
+        ListStallsRequest.notifications ListStallsRequest.undone ListWorkersRequest.queue
     """,
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate

@@ -1788,22 +1788,28 @@ class ListWorkersRequest(_message.Message):
     WITH_LOST_FIELD_NUMBER: _builtins.int
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
     with_lost: _builtins.bool
     """Include disconnected processes that still hold leases."""
     page_size: _builtins.int
     """Maximum results per page, 1 to 1,000. Default: 1,000."""
     page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
+    queue: _builtins.str
+    """Only the connected workers of this queue. Default: every queue that the caller may see.
+    Releases before 0.5.0 ignore it.
+    """
     def __init__(
         self,
         *,
         with_lost: _builtins.bool = ...,
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
+        queue: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "with_lost", b"with_lost"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "queue", b"queue", "with_lost", b"with_lost"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
