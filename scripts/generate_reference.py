@@ -33,7 +33,9 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
 - A size has one unit: `100B`, `16KiB`, `1MiB`, `1GiB`.
 - Environment variables override every key except `version`, `cluster_id`, `nodes` and `issuers`.
   Write `TOCSIN_` and the key in capitals, with two underscores for the dot:
-  `TOCSIN_DATA_DIR=/data`, `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`."""
+  `TOCSIN_DATA_DIR=/data`, `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`.
+- `TOCSIN_HOLD_SCHEMA` has no key in the file. It [holds the schema](../operations/upgrade.md)
+  during an upgrade."""
 
 VARIABLES = {
     "TOCSIN_CREDENTIALS": "The default for `--credentials`.",

@@ -106,6 +106,7 @@ class NodeDiagnostics:
         state_digest: The node's part of the latest comparison of states, if there was one.
         web_faults: Why it cannot connect to a member's web port, by node ID. Needs a probe.
         root_admins_digest: A digest of its `auth.admins`. Empty without authentication.
+        held_schema: Its `TOCSIN_HOLD_SCHEMA`, or 0 if that is not set.
     """
 
     node_id: str
@@ -120,3 +121,4 @@ class NodeDiagnostics:
     state_digest: StateDigest | None = None
     web_faults: Mapping[str, str] = field(default_factory=dict)
     root_admins_digest: str = ""
+    held_schema: int = 0

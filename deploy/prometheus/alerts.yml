@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
           description: Run tocsin certs renew.
+      - alert: TocsinSchemaHeld
+        expr: max by (job) (tocsin_schema_held) == 1
+        for: 7d
+        labels: {severity: warning}
+        annotations:
+          summary: "An upgrade has been held for a week"
+          description: Some fixes and features wait. Run tocsin cluster upgrade finalize, or roll back.
       - alert: TocsinStorageNearLimit
         expr: max by (job, shard, kind) (tocsin_stored_bytes{kind!="outputs"} / (tocsin_stored_bytes_limit > 0)) > 0.9
         for: 5m

@@ -91,6 +91,7 @@ class RaftGroup:
         self.hosts = Hosts(self.replica, self.dispatcher.sessions)
         self.incidents = Incidents(self.replica, self.dispatcher.sessions)
         self.needs = Needs(self.replica)
+        self.upgrade = Upgrade(self.replica)
         job_loops = (
             self.dispatcher,
             Deadlines(self.replica),
@@ -108,7 +109,7 @@ class RaftGroup:
             loops=(
                 ClockKeeper(self.replica, self.fitness),
                 # Before the ticker, so that a restored older backup catches up by today's rules.
-                Upgrade(self.replica),
+                self.upgrade,
                 self.leases,
                 *job_loops,
                 Resumer(self.replica, job_loops),
@@ -171,6 +172,7 @@ def _engine(
         snapshot=replica,
         first_index=config.raft.first_index,
         schema=SCHEMA,
+        held_schema=config.held_schema,
         rejoin=rejoin,
         shard_id=config.shard_id,
     )

@@ -350,8 +350,29 @@ class Replica:
         if schema > self.state.schema:
             raise Refused(self._schema_rejection(schema))
 
+    def schema_holds(self) -> dict[str, int]:
+        """The schema that each holding member holds, by node id."""
+        held = {peer.id: peer.held_schema for peer in self.engine.peer_status() if peer.held_schema}
+        if self.config.held_schema:
+            held[self.engine.node_id] = self.config.held_schema
+        return held
+
+    def hold_rejection(self, schema: int) -> Rejected | None:
+        """The refusal of a request that needs `schema`, if a member holds an older one."""
+        holders = sorted(node for node, held in self.schema_holds().items() if held < schema)
+        if not holders:
+            return None
+        return Rejected(
+            Reason.SCHEMA_TOO_OLD,
+            f"this request needs schema {schema}, but schema {self.state.schema} is held by "
+            f"{', '.join(holders)}: it works after tocsin cluster upgrade finalize",
+            {"held_by": ",".join(holders)},
+        )
+
     def _schema_rejection(self, schema: int) -> Rejected:
         """Why commands of a schema that the cluster does not use yet are refused."""
+        if (held := self.hold_rejection(schema)) is not None:
+            return held
         peers = self.engine.peer_status()
         older = [peer.id for peer in peers if peer.schema is not None and peer.schema < schema]
         if older:

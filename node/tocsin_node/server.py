@@ -119,6 +119,7 @@ class Server:
             self._forwarder.forward,
             cluster_id=config.cluster_id,
             schema=lambda: group.replica.state.schema,
+            held=group.replica.hold_rejection,
         )
         admins = self.root_admins
         self.guard = Guard(

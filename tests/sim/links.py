@@ -239,6 +239,7 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         self.node_id = str(members.own.id)
         self._members = members
         self.schemas = dict.fromkeys(members, 1)
+        self.held_schemas: dict[str, int] = {}
         self.receive: Callable[[Any, Message], None] = lambda node, message: None
         self.outgoing: Callable[[Any, Message], bool] = lambda node, message: True
         self.loop = process

@@ -83,6 +83,13 @@ class ServiceCalls:
             lacks_method = type(error) is ApiError and not error.reason
             if not lacks_method and error.reason != "SCHEMA_TOO_OLD":
                 raise
+            if "held_by" in error.metadata:
+                raise FailedPrecondition(
+                    f"{feature} needs schema {schema}, and the cluster holds an older one",
+                    reason="SCHEMA_TOO_OLD",
+                    hint="it works after tocsin cluster upgrade finalize",
+                    metadata=error.metadata,
+                ) from error
             raise FailedPrecondition(
                 f"a node is too old for {feature}",
                 reason="SCHEMA_TOO_OLD",

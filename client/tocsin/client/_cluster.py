@@ -11,6 +11,7 @@ from pathlib import Path
 from tocsin import _convert
 from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.client._later import needing_release
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin.types import Backup, ClusterStatus, Member, TzdataApplied, TzdataPlan, TzdataStatus
 from tocsin.v1 import cluster_pb2
@@ -141,6 +142,22 @@ class ClusterCalls(ServiceCalls):
         request = cluster_pb2.StreamSnapshotRequest()
         parts = self._pool.download(lambda s: s.cluster.StreamSnapshot, request, node=node)
         return await _backup.save(parts, Path(path), node_id=node, progress=progress)
+
+    async def finalize_upgrade(self) -> int:
+        """Switches a cluster that holds its schema to the newest one. This cannot be undone.
+
+        Returns:
+            The schema that the cluster now uses.
+
+        Raises:
+            FailedPrecondition: A member is down, or runs an older release.
+        """
+        request = cluster_pb2.FinalizeUpgradeRequest()
+        with needing_release("0.5.0", "finalize an upgrade", ""):
+            response = await self._pool.call(
+                lambda s: s.cluster.FinalizeUpgrade, request, within=self.timeout
+            )
+        return response.schema
 
     async def trust_clock(self, node_id: str) -> datetime:
         """Uses one node's wall clock as cluster time when no majority of the clocks agrees.

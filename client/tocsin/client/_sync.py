@@ -282,6 +282,7 @@ class Client:
     remove_member = _blocking(AsyncClient.remove_member)
     transfer_leadership = _blocking(AsyncClient.transfer_leadership)
     backup = _blocking(AsyncClient.backup)
+    finalize_upgrade = _blocking(AsyncClient.finalize_upgrade)
     trust_clock = _blocking(AsyncClient.trust_clock)
     tzdata_status = _blocking(AsyncClient.tzdata_status)
     plan_tzdata = _blocking(AsyncClient.plan_tzdata)

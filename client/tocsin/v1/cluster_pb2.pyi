@@ -151,6 +151,41 @@ class RequireSchemaResponse(_message.Message):
 Global___RequireSchemaResponse: _TypeAlias = RequireSchemaResponse  # noqa: Y015
 
 @_typing.final
+class FinalizeUpgradeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizeUpgradeRequest: _TypeAlias = FinalizeUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class FinalizeUpgradeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    schema: _builtins.int
+    """The schema that the cluster now uses."""
+    def __init__(
+        self,
+        *,
+        schema: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizeUpgradeResponse: _TypeAlias = FinalizeUpgradeResponse  # noqa: Y015
+
+@_typing.final
 class ListEndpointsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1090,6 +1125,7 @@ class GetDiagnosticsResponse(_message.Message):
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
     WEB_FAULTS_FIELD_NUMBER: _builtins.int
     ROOT_ADMINS_DIGEST_FIELD_NUMBER: _builtins.int
+    HELD_SCHEMA_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The answering node."""
     ca_bundle: _builtins.str
@@ -1102,6 +1138,8 @@ class GetDiagnosticsResponse(_message.Message):
     """The newest log format that it knows."""
     root_admins_digest: _builtins.str
     """A digest of the hashes in its `auth.admins`, for comparison between nodes. Empty without `auth:`."""
+    held_schema: _builtins.int
+    """Its `TOCSIN_HOLD_SCHEMA`; 0 if that is not set."""
     @_builtins.property
     def max_clock_skew(self) -> _duration_pb2.Duration:
         """Its `raft.max_clock_skew`."""
@@ -1141,10 +1179,11 @@ class GetDiagnosticsResponse(_message.Message):
         state_digest: Global___StateDigest | None = ...,
         web_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         root_admins_digest: _builtins.str = ...,
+        held_schema: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "held_schema", b"held_schema", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

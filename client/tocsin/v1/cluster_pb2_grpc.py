@@ -85,6 +85,11 @@ class ClusterServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.FromString,
                 _registered_method=True)
+        self.FinalizeUpgrade = channel.unary_unary(
+                '/tocsin.v1.ClusterService/FinalizeUpgrade',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeResponse.FromString,
+                _registered_method=True)
         self.ListMembers = channel.unary_unary(
                 '/tocsin.v1.ClusterService/ListMembers',
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
@@ -184,6 +189,15 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FinalizeUpgrade(self, request, context):
+        """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
+        releases then refuse its data. Safe to retry. Reasons: SCHEMA_TOO_OLD (a member runs an older
+        release), MEMBER_NOT_REACHABLE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListMembers(self, request, context):
         """Lists the members as the leader sees them.
         """
@@ -259,6 +273,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RequireSchema,
                     request_deserializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.SerializeToString,
+            ),
+            'FinalizeUpgrade': grpc.unary_unary_rpc_method_handler(
+                    servicer.FinalizeUpgrade,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeResponse.SerializeToString,
             ),
             'ListMembers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListMembers,
@@ -547,6 +566,33 @@ class ClusterService(object):
             '/tocsin.v1.ClusterService/RequireSchema',
             tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.SerializeToString,
             tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FinalizeUpgrade(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/FinalizeUpgrade',
+            tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.FinalizeUpgradeResponse.FromString,
             options,
             channel_credentials,
             insecure,

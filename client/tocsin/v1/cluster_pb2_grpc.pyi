@@ -66,6 +66,11 @@ class ClusterServiceStub:
     Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
     UNIMPLEMENTED.
     """
+    FinalizeUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]
+    """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
+    releases then refuse its data. Safe to retry. Reasons: SCHEMA_TOO_OLD (a member runs an older
+    release), MEMBER_NOT_REACHABLE.
+    """
     ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the members as the leader sees them."""
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
@@ -114,6 +119,11 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
     Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
     UNIMPLEMENTED.
+    """
+    FinalizeUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]  # type: ignore[assignment]
+    """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
+    releases then refuse its data. Safe to retry. Reasons: SCHEMA_TOO_OLD (a member runs an older
+    release), MEMBER_NOT_REACHABLE.
     """
     ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the members as the leader sees them."""
@@ -220,6 +230,17 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
         Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
         UNIMPLEMENTED.
+        """
+
+    @_abc_1.abstractmethod
+    def FinalizeUpgrade(
+        self,
+        request: _cluster_pb2.FinalizeUpgradeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.FinalizeUpgradeResponse, _abc.Awaitable[_cluster_pb2.FinalizeUpgradeResponse]]:
+        """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
+        releases then refuse its data. Safe to retry. Reasons: SCHEMA_TOO_OLD (a member runs an older
+        release), MEMBER_NOT_REACHABLE.
         """
 
     @_abc_1.abstractmethod

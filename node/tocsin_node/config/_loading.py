@@ -33,6 +33,9 @@ from tocsin_node.config._values import (
 )
 
 ENVIRONMENT_PREFIX = "TOCSIN_"
+# Not a key of the file, because the release that an operator goes back to must ignore it.
+HOLD_VARIABLE = "TOCSIN_HOLD_SCHEMA"
+HOLDABLE_SCHEMAS = range(4, 9)  # those of the releases, up to this one
 
 
 REQUIRED_KEYS = {
@@ -119,6 +122,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     if web.key and not web.cert:
         faults.append(Fault("web.key", "requires web.cert"))
     _check_raft(raft, faults)
+    held_schema = _held_schema(env.get(HOLD_VARIABLE, ""), faults)
     if retry.initial_ms > retry.max_ms:
         faults.append(
             Fault("retry.initial", f"got {retry.initial_ms}ms, expected at most retry.max")
@@ -143,6 +147,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         issuers=issuers,
         web=web,
         metrics=metrics,
+        held_schema=held_schema,
     )
 
 
@@ -173,6 +178,16 @@ def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]
                 continue  # reported as a fault of the section itself
             section = inner
         section[keys[-1]] = value
+
+
+def _held_schema(text: str, faults: list[Fault]) -> int:
+    if text in map(str, HOLDABLE_SCHEMAS):
+        return int(text)
+    if text:
+        first, *_, last = HOLDABLE_SCHEMAS
+        expected = f"the schema in use, from {first} to {last}, such as 7 for release 0.4.0"
+        faults.append(Fault(HOLD_VARIABLE, mismatch(text, expected)))
+    return 0
 
 
 def _check_keys(tree: dict[str, Tree], faults: list[Fault]) -> None:

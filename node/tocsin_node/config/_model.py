@@ -34,6 +34,7 @@ class Config:
         path: the file it was read from, absolute.
         data_dir: an absolute path. Each node has a subfolder; see node_data_dir.
         shard_id, port_offset: set by `for_shard`; both are 0 for home.
+        held_schema: the cluster passes this schema only when an operator finalizes; 0 for no hold.
     """
 
     path: Path
@@ -52,6 +53,7 @@ class Config:
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
     shard_id: int = 0
     port_offset: int = 0
+    held_schema: int = 0
 
     def for_shard(self, shard_id: int, port_offset: int) -> Config:
         """The configuration of a shard's processes: the same, with other ports and folders."""

@@ -4,12 +4,16 @@ Each member announces its newest schema in the first frame of every Raft connect
 writes the lowest of those to the Raft log as the cluster's schema, which never decreases.
 replica.py refuses commands that need a higher one. A member that has not connected since this node
 started counts as supporting nothing new.
+
+A member can also hold an older schema, which keeps the way back to the previous release open. The
+cluster then passes that schema only through the FinalizeUpgrade call.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 
 from tocsin_node.core.command import SCHEMA, EnableAuth, UseSchema
 from tocsin_node.leader.loop import LeaderLoop
@@ -27,13 +31,19 @@ class Upgrade(LeaderLoop):
         super().__init__("upgrade")
         self._replica = replica
         self._schema = schema  # the newest schema that this node supports
+        # Set in shards other than home. A hold does not keep them below home's schema.
+        self.home_schema: Callable[[], Awaitable[int]] | None = None
 
     async def _run(self) -> None:
         if self._replica.state.schema < self._schema or self._must_enable_auth():
             await super()._run()
 
     async def _pass(self) -> None:
-        level = self._understood()
+        holds = self._replica.schema_holds
+        finalized = 0
+        if self.home_schema and self._understood() > self._replica.state.schema and holds():
+            finalized = await self.home_schema()
+        level = min([self._understood(), *(max(held, finalized) for held in holds().values())])
         if level > self._replica.state.schema:
             log.info("all members support command schema %d; enabling it", level)
             await self._replica.execute(UseSchema(level), reserved=True)

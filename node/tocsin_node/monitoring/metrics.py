@@ -24,6 +24,7 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
 from tocsin_node.monitoring.leader_series import LeaderSeries
@@ -136,6 +137,8 @@ class Metrics:
         self._term = gauge("raft_term", "The Raft term.")
         self._commit_index = gauge("raft_commit_index", "Highest committed log index.")
         self._applied_index = gauge("raft_applied_index", "Highest applied log index.")
+        self._schema = gauge("schema", "The log format in use.")
+        self._schema_held = gauge("schema_held", "1 while this node holds back a newer schema.")
         self._jobs = gauge("jobs", "Stored jobs.")
         self._active = gauge("active_runs", "Unfinished runs.")
         self._dead_letters = gauge("dead_letters", "Retained runs in the FAILED state.")
@@ -321,6 +324,9 @@ class Metrics:
         self._term.set(engine.term)
         self._commit_index.set(engine.commit_index)
         self._applied_index.set(engine.applied_index)
+        self._schema.set(state.schema)
+        held = self._replica.config.held_schema
+        self._schema_held.set(held > 0 and max(held, state.schema) < SCHEMA)
         self._jobs.set(len(state.jobs))
         self._active.set(len(state.waiting) + len(state.leases))
         self._dead_letters.set(state.failed_count)

@@ -72,7 +72,8 @@ class Hello(TypedDict):
         folder: the random ID of the sender's data folder.
         starts: how many times a node has started on that folder.
         start: a random ID of the current start, which tells two copies of a folder apart.
-        schema: the newest command schema that the sender supports.
+        schema: the newest command schema that a leader may enable by itself.
+        supported: the newest that the sender supports; absent unless it holds an older one.
         incarnation: the cluster's incarnation; empty if the cluster was never restored.
         rejoining: whether the sender lost its disk and has no vote yet.
         first_index: the index at which the sender's log began; 0 if unknown.
@@ -95,6 +96,7 @@ class Hello(TypedDict):
     starts: Count
     start: ShortText
     schema: NotRequired[Count]
+    supported: NotRequired[Count]
     incarnation: NotRequired[ShortText]
     rejoining: NotRequired[bool]
     first_index: NotRequired[Count]

@@ -33,6 +33,7 @@ class Network:
     options: RaftOptions
     tls: TlsFiles | None
     schema: int
+    held_schema: int
     shard_id: int
     new_links: Callable[..., Transport]
     _contexts: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
@@ -65,6 +66,7 @@ class Network:
         return self.new_links(
             identity=self.identity(folder),
             schema=self.schema,
+            held_schema=self.held_schema,
             members=self.members,
             memory=folder,
             poller=poller,

@@ -152,6 +152,7 @@ class Engine:
         first_index: the first log index of a new cluster, the same on all nodes. Log indexes are
             fencing tokens, so they must exceed those that external systems have already seen.
         schema: the newest command schema that this node supports; sent to its peers.
+        held_schema: if not 0, an older schema that it asks the leader not to pass.
         rejoin: whether this node has lost its data. It then has no vote until it has caught up
             (_rejoin.py).
         shard_id: this group's shard. Data folders and peers of other shards are refused.
@@ -177,6 +178,7 @@ class Engine:
         snapshot: SnapshotHooks | None = None,
         first_index: int = FIRST_INDEX,
         schema: int = 1,
+        held_schema: int = 0,
         rejoin: bool = False,
         shard_id: int = 0,
         disk: Disk = DISK,
@@ -192,8 +194,9 @@ class Engine:
             shard_id,
         )  # fmt: skip
         self._network = Network(
-            NodeName(cluster_id, node_id), self.members, options, tls, schema, shard_id, new_links
-        )
+            NodeName(cluster_id, node_id), self.members, options, tls, schema, held_schema,
+            shard_id, new_links,
+        )  # fmt: skip
         self._events = LeaderEvents(node_id)
         self._apply = apply
         self._stamp = stamp
@@ -562,6 +565,7 @@ class Engine:
                 reachable=core is not None and core.is_connected(node),
                 match_index=None if core is None else core.match_index(node),
                 schema=None if self._transport is None else self._transport.schemas.get(node.id),
+                held_schema=self._transport.held_schemas.get(node.id, 0) if self._transport else 0,
                 has_vote=core is None or core.rejoin.has_vote(node),
                 fitness=None if core is None or core.clocks is None else core.clocks.of(node),
                 replication_fault="" if core is None else core.replication_fault(node),

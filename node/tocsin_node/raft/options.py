@@ -117,6 +117,7 @@ class PeerStatus:
         replication_fault: why the member is not storing the log; empty if it is healthy or merely
             down.
         join_progress: what a learner or a rejoining node is waiting for; only a leader knows.
+        held_schema: the schema that the member holds; 0 if it holds none.
     """
 
     id: str
@@ -127,3 +128,4 @@ class PeerStatus:
     fitness: Fitness | None = None
     replication_fault: str = ""
     join_progress: str = ""
+    held_schema: int = 0

@@ -165,6 +165,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             to belong to the peer's cluster. An exception from it stops the node.
         refusals: the number of refusals for each reason.
         schemas: the command schema that each peer last reported, by node id.
+        held_schemas: the older schema that each peer held then, or 0.
         rejoining: ids of the peers that were rejoining when they last connected.
         mismatches: by node id, why that member and this node refuse each other. The entry is
             removed when they connect.
@@ -172,6 +173,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     Args:
         tls: the server and client contexts; None for plaintext.
         schema: the newest command schema that this node supports; sent to its peers.
+        held_schema: if not 0, an older schema that it asks the leader not to pass.
     """
 
     def __init__(
@@ -185,12 +187,17 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         options: TransportOptions,
         tls: tuple[ssl.SSLContext, ssl.SSLContext] | None = None,
         schema: int = 1,
+        held_schema: int = 0,
     ) -> None:
         super().__init__(None, members.own, [])
         self._loop = asyncio.get_running_loop()
         self._identity = identity
-        self._schema = schema
+        # Older releases read only `schema`, so their leaders respect a hold too.
+        self._schema_fields = (
+            {"schema": held_schema, "supported": schema} if held_schema else {"schema": schema}
+        )
         self.schemas: dict[str, int] = {}
+        self.held_schemas: dict[str, int] = {}
         self.rejoining: set[str] = set()
         self.mismatches: dict[str, str] = {}
         self._members = members
@@ -404,7 +411,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if old is not None:
             old.close()
         link.open(peer, incarnation)
-        self.schemas[peer.id] = hello.get("schema", 1)
+        allowed = hello.get("schema", 1)
+        self.schemas[peer.id] = hello.get("supported", allowed)
+        self.held_schemas[peer.id] = allowed if "supported" in hello else 0
         if hello.get("rejoining", False):
             self.rejoining.add(peer.id)
         else:
@@ -502,7 +511,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             "folder": own.folder,
             "starts": own.starts,
             "start": own.start,
-            "schema": self._schema,
+            **self._schema_fields,
             "incarnation": self._identity.cluster,
             "rejoining": self._identity.rejoining,
             "first_index": self._identity.first_index,

@@ -17,7 +17,7 @@ from pathlib import Path
 from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
 from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
-from tocsin_node.core.command import SCHEMA, ClockBase
+from tocsin_node.core.command import SCHEMA, ClockBase, UseSchema
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
 from tocsin_node.raft.engine import (
@@ -83,6 +83,23 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise RequestError("SCHEMA_TOO_OLD", f"the leader supports schemas up to {SCHEMA}")
         self._replica.require_schema(request.schema)
         return cluster_pb2.RequireSchemaResponse()
+
+    async def FinalizeUpgrade(  # noqa: N802
+        self, request: cluster_pb2.FinalizeUpgradeRequest, context: CallContext
+    ) -> cluster_pb2.FinalizeUpgradeResponse:
+        replica = self._replica
+        if replica.state.schema < SCHEMA:
+            peers = replica.engine.peer_status()
+            # A member that is down may have been rolled back since it last connected.
+            if down := ", ".join(peer.id for peer in peers if not peer.reachable):
+                message = f"every member must be running, and the leader has no link to {down}"
+                raise RequestError("MEMBER_NOT_REACHABLE", message)
+            if older := ", ".join(peer.id for peer in peers if (peer.schema or 0) < SCHEMA):
+                message = f"schema {SCHEMA} is not supported by {older}: upgrade all nodes"
+                raise RequestError("SCHEMA_TOO_OLD", message)
+            log.info("finalizing the upgrade to command schema %d, as requested", SCHEMA)
+            await replica.execute(UseSchema(SCHEMA), timeout=context.timeout_s(), reserved=True)
+        return cluster_pb2.FinalizeUpgradeResponse(schema=replica.state.schema)
 
     async def GetStatus(  # noqa: N802
         self, request: cluster_pb2.GetStatusRequest, context: CallContext

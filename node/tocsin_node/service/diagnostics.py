@@ -39,6 +39,7 @@ class DiagnosticMethods:
             node_id=engine.node_id,
             schema=replica.state.schema,
             supported_schema=SCHEMA,
+            held_schema=replica.config.held_schema,
             alarm_kinds={text: kind for kind, texts in alarms.items() for text in texts},
         )
         response.max_clock_skew.FromMilliseconds(replica.clock.max_skew_ms)

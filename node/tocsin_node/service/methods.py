@@ -290,6 +290,9 @@ _ROWS = (
         Scope.SHARD,
     ),
     Method("ClusterService/RequireSchema", Effect.READ, Route.LEADER, p.ANY_TOKEN, Scope.SHARD),
+    Method(
+        "ClusterService/FinalizeUpgrade", Effect.WRITE, Route.LEADER, p.recorded_admin(), Scope.HOME
+    ),
     Method("ClusterService/ListEndpoints", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
     Method("ClusterService/ListMembers", Effect.READ, Route.LEADER, p.MONITOR, Scope.HOME),
     Method("ClusterService/AddMember", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),

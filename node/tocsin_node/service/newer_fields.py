@@ -6,15 +6,19 @@ Other clients might not, so the node checks too.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from google.protobuf.message import Message
 
 from tocsin._newer_fields import newest_field
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.service import status
 
+HoldRejection = Callable[[int], Rejected | None]  # `Replica.hold_rejection`
 
-def refuse(request: Message, schema: int) -> None:
+
+def refuse(request: Message, schema: int, held: HoldRejection = lambda schema: None) -> None:
     """Raises RequestError if the request sets a field that the cluster's schema lacks."""
     if (field := newest_field(request, schema)) is not None:
         message = f"a node is too old for the field {field.name}: upgrade all nodes"
-        raise status.of_rejected(Rejected(Reason.SCHEMA_TOO_OLD, message))
+        raise status.of_rejected(held(field.schema) or Rejected(Reason.SCHEMA_TOO_OLD, message))

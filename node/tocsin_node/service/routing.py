@@ -73,6 +73,7 @@ class Router:
         addresses: API addresses by node id.
         cluster_id: this node's cluster; calls meant for another cluster are rejected.
         schema: the cluster's schema, as this node knows it.
+        held: explains that a schema is unavailable because of a hold.
     """
 
     def __init__(
@@ -83,8 +84,10 @@ class Router:
         *,
         cluster_id: str = "",
         schema: Callable[[], int] = lambda: SCHEMA,
+        held: newer_fields.HoldRejection = lambda schema: None,
     ) -> None:
         self._schema = schema
+        self._held = held
         self._leadership = leadership
         self._addresses = addresses
         self._forward = forward
@@ -132,7 +135,7 @@ class Router:
             )
         if context.forwarded:
             raise NotLeader(leader_id, self._leadership.term)
-        newer_fields.refuse(request, self._schema())
+        newer_fields.refuse(request, self._schema(), self._held)
         try:
             return await self._forward(self._addresses[leader_id], method, request, context)
         except LeaderUnreachable as error:

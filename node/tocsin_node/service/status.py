@@ -191,6 +191,7 @@ ANSWERS: Mapping[str, Answer] = {
     "INVALID_MEMBER": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
     "MEMBER_CONFLICT": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "MEMBERSHIP_FIXED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "MEMBER_NOT_REACHABLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "QUORUM_AT_RISK": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "CHANGE_IN_PROGRESS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TARGET_NOT_CAUGHT_UP": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

@@ -14,6 +14,7 @@ from tocsin_node.shards.control.fences import SharedFences
 from tocsin_node.shards.control.lifecycle import Lifecycle
 from tocsin_node.shards.control.old_workers import OldWorkers
 from tocsin_node.shards.control.queues import SharedQueues, add_totals
+from tocsin_node.shards.control.upgrades import Upgrades
 from tocsin_node.shards.control.zones import SharedZones
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.moving.parts import add_moves
@@ -37,6 +38,7 @@ class ShardNode:
         self.service.implement("GetDirectory", self.routing.directory.get)
         HostStatus(self.replica, self.routing)
         Clocks(self.replica, self.routing)
+        Upgrades(group, self.routing, procedures)
         self.fences = SharedFences(self.replica, self.routing, procedures)
         SharedZones(group, peers, procedures)
         procedures.add(EXECUTE, self._execute)

@@ -238,13 +238,13 @@ def versions(
     if reports:
         used = max(report.schema for report in reports)
         newest = max(report.supported_schema for report in reports)
-        yield graded(
-            "versions",
-            "log format",
-            f"{used} is in use, and {newest} is the newest",
-            warns=used < newest,
-            fix="upgrade and start every member; new features are unavailable until then",
-        )
+        message = f"{used} is in use, and {newest} is the newest"
+        fix = "upgrade and start every member; new features are unavailable until then"
+        holders = [each.node_id for each in reports if 0 < each.held_schema < newest]
+        if holders and used < newest:
+            message += f"; the schema is held by {', '.join(holders)}"
+            fix = "some fixes and features wait: run tocsin cluster upgrade finalize, or roll back"
+        yield graded("versions", "log format", message, warns=used < newest, fix=fix)
 
 
 def states(asked: StateDigest, found: Mapping[str, StateDigest | None]) -> Iterator[Finding]:

@@ -1,0 +1,52 @@
+"""`tocsin cluster upgrade`: ends the trial of a new release."""
+
+from __future__ import annotations
+
+import click
+
+from tocsin.cli import _output, _plan
+from tocsin.cli._options import Settings, global_options, pass_settings
+
+
+@click.group()
+@global_options
+def upgrade() -> None:
+    """Finalize an upgrade whose schema is held.
+
+    While a node runs with TOCSIN_HOLD_SCHEMA, the cluster keeps its log format, and can go back to
+    the previous release. tocsin doctor shows the hold.
+
+    \b
+    Examples:
+      tocsin cluster upgrade finalize
+    """
+
+
+@upgrade.command(short_help="Switch to the new schema permanently.")
+@_plan.yes_option
+@global_options
+@pass_settings
+def finalize(settings: Settings, /, *, yes: bool) -> None:
+    """Switch every shard to the newest schema, without a restart. This cannot be undone.
+
+    Every member must be running the new release. The command asks first; without a terminal it
+    needs --yes. Repeating it is safe.
+
+    \b
+    Examples:
+      tocsin cluster upgrade finalize
+    """
+    _plan.review(
+        ["switch to the newest schema permanently"],
+        yes=yes,
+        warnings=["afterwards, only a backup from before this command opens in the old release"],
+        required=True,
+    )
+    with settings.client() as client:
+        schema = client.finalize_upgrade()
+    _output.show_object(
+        settings,
+        lambda: {"schema": schema},
+        name=str(schema),
+        text=lambda: click.echo(f"the cluster uses schema {schema}"),
+    )
