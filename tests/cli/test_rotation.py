@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.folders import fingerprint
-from tocsin._private_file import write_private
+from tocsin._durable import write_private
 from tocsin._transport import credentials
 from tocsin.cli import cli
 from tocsin_node.cli import _rotate

@@ -8,7 +8,7 @@ import yaml
 from tests.support.api import DEADLINE_S, config, until
 from tests.support.shards import free_offset
 from tocsin import ApiError, AsyncClient
-from tocsin._private_file import write_private
+from tocsin._durable import write_private
 from tocsin_node.config import load
 from tocsin_node.raft.errors import NodeRemoved
 from tocsin_node.runtime.ports import PORTS

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tocsin._private_file import write_private
+from tocsin._durable import write_private
 from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError
 

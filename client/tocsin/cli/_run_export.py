@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from tocsin._private_file import write_private
+from tocsin._durable import write_private
 from tocsin.cli import _complete, _files, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_exists, parent_of

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from tocsin._durable import make_folder
 from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials as files
 from tocsin._transport import oidc
@@ -105,7 +106,7 @@ def login(
         with replace(settings, credentials=str(copy)).client() as client:
             issued = client.sign_in(id_token, nonce_secret=nonce_secret)
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_folder(path.parent, 0o700)
     except OSError as error:
         raise BadInput(f"cannot create {path.parent}: {error.strerror}") from None
     files.write(path, replace(known, token=issued.secret), replace=True)

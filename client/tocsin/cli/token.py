@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin._private_file import write_private
+from tocsin._durable import make_folder, write_private
 from tocsin._quotas import QUOTAS
 from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials
@@ -376,7 +376,7 @@ def shareable(settings: Settings) -> credentials.Credentials:
 
 def _write(path: Path, text: str) -> None:
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_folder(path.parent, 0o700)
         write_private(path, text.encode())
     except OSError as error:
         raise BadInput(f"cannot create {path}: {error.strerror}") from error

@@ -8,6 +8,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+from tocsin._durable import move
 from tocsin._platform import files
 from tocsin.errors import ApiError
 from tocsin.types import Backup
@@ -52,8 +53,7 @@ async def save(
                 reason="SNAPSHOT_CORRUPT",
             )
         await asyncio.to_thread(files.sync, fd)
-        temporary.replace(path)
-        files.sync_folder(path.parent)
+        move(temporary, path)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise

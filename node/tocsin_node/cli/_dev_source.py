@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from tocsin._durable import write_private
 from tocsin._input import files
 from tocsin._specs.job_apply import refusals, store_all, validate_all
 from tocsin._specs.job_documents import BadDocuments, Document
@@ -107,9 +108,8 @@ class Source:
                 client.delete_job(name, cancel_active_runs=True)
                 click.echo(f"deleted {name}")
             del owners[name]
-        new = LOADED.with_suffix(".new")
-        new.write_text(json.dumps(owners | dict.fromkeys(sorted(defined), own), indent=2))
-        new.replace(LOADED)
+        owners |= dict.fromkeys(sorted(defined), own)
+        write_private(LOADED, json.dumps(owners, indent=2).encode(), replace=True)
         return removed
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import click
 
+from tocsin._durable import make_folder, write_files
 from tocsin._loading import is_reference
 from tocsin._platform.files import lock
 from tocsin._transport import credentials
@@ -175,7 +176,7 @@ def dev(
 @contextlib.contextmanager
 def _folder() -> Iterator[Config]:
     """Locks the folder, sets it up if necessary, and yields the node's configuration."""
-    FOLDER.mkdir(mode=0o700, exist_ok=True)
+    make_folder(FOLDER, 0o700)
     if not is_own(FOLDER):
         raise BadInput(f"{FOLDER.absolute()} belongs to another user")
     FOLDER.chmod(0o700)
@@ -184,7 +185,7 @@ def _folder() -> Iterator[Config]:
             lock(file.fileno(), wait=False)
         except BlockingIOError:
             raise click.ClickException("tocsin dev is already running in this directory") from None
-        (FOLDER / ".gitignore").write_text("*\n")
+        write_files({FOLDER / ".gitignore": b"*\n"})
         try:
             config = provision.local_node(CLUSTER_FILE, NODE)
         except provision.ERRORS as error:

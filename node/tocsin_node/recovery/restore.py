@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
+from tocsin._durable import make_folder
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
@@ -156,7 +157,7 @@ def make(config: Config, node_id: str, decided: Plan) -> Path:
     folder = config.node_data_dir(node_id)
     if node_id in decided.existing:
         return folder
-    folder.parent.mkdir(parents=True, exist_ok=True)
+    make_folder(folder.parent)
     backup.restore(
         decided.backup,
         folder,

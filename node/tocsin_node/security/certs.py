@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from tocsin._durable import make_folder, write_private
 from tocsin._platform.files import lock as lock_file
-from tocsin._private_file import write_private
 from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.clock import HostClock
 
@@ -293,7 +293,7 @@ def create(
     ca_key = ec.generate_private_key(ec.SECP256R1())
     ca = _authority(ca_key, _subject(f"tocsin cluster {cluster_id}"), _validity(CA_DAYS, now))
     try:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_folder(folder, 0o700)
         write_private(folder / CA_KEY, _key_pem(ca_key))
         write_private(folder / CA_CERT, ca.public_bytes(serialization.Encoding.PEM))
         for name in names:
@@ -320,7 +320,7 @@ def ensure(folder: Path, cluster_id: str, node_ids: Sequence[str]) -> dict[str, 
         CertificateError: as `create`.
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_folder(folder, 0o700)
         with (folder / LOCK).open("w") as lock:
             lock_file(lock.fileno())
             if not (folder / CA_CERT).exists():

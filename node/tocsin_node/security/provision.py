@@ -21,9 +21,9 @@ from typing import Any
 
 import yaml
 
+from tocsin._durable import make_folder, move, write_files, write_private
 from tocsin._input import documents
 from tocsin._input import files as input_files
-from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
 from tocsin_node.clock import HostClock
@@ -88,11 +88,11 @@ def init(
         if target.exists() and any(target.iterdir()):
             raise ProvisionError(f"{folder} is not empty and will not be overwritten")
         # An existing folder is filled, not replaced: it may be a mount or the working directory.
-        target.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_folder(target, 0o700)
         with tempfile.TemporaryDirectory(dir=target, prefix=".") as staged:
             _write_folder(Path(staged), config, text, token, days)
             for path in list(Path(staged).iterdir()):
-                path.rename(target / path.name)
+                move(path, target / path.name)
     except OSError as error:
         raise ProvisionError(f"cannot write {folder}: {error.strerror}") from error
     return config
@@ -141,10 +141,7 @@ def issue(folder: Path, node: NodeConfig, *, days: int, source: Path | None = No
     try:
         with tempfile.TemporaryDirectory(dir=folder, prefix=".") as temporary:
             staged = Path(temporary) / node.id
-            staged.mkdir(mode=0o700)
-            (staged / CERTS_FOLDER).mkdir(mode=0o700)
-            (staged / CLUSTER_FILE).write_text(text)
-            own = certs.node_files(staged / CERTS_FOLDER, node.id)
+            own = _make_home(staged, text)
             write_private(own.ca, authority.bundle)
             write_private(own.key, key)
             write_private(own.cert, certificate)
@@ -153,7 +150,7 @@ def issue(folder: Path, node: NodeConfig, *, days: int, source: Path | None = No
                 web = tuple(dict.fromkeys((*old.web, node.web_url)))
                 new = replace(old, endpoints=endpoints, web=web)
                 write_private(path, credentials.dumps(new).encode(), replace=True)
-            staged.rename(home)
+            move(staged, home)
     except OSError as error:
         raise ProvisionError(f"cannot write {home}: {error.strerror}") from error
     return list(ours)
@@ -251,7 +248,7 @@ def secure_in_place(path: Path) -> Path:
         The admin's credential file, next to the cluster file.
     """
     token = credentials.new_token()
-    path.write_text(_secured(_document(path), token))
+    write_files({path: _secured(_document(path), token).encode()})
     config = load(path, env={})
     certs.create(config.certs_dir, config.cluster_id, config.node_ids, hosts=config.hosts())
     admin = path.with_name(ADMIN_FILE)
@@ -303,14 +300,18 @@ def _write_folder(folder: Path, config: Config, text: str, token: str, days: int
     made = certs.create(folder, config.cluster_id, config.node_ids, days=days, hosts=config.hosts())
     _write_credentials(folder / ADMIN_FILE, config, folder, token)
     for node_id, files in made.items():
-        home = folder / node_id
-        home.mkdir(mode=0o700)
-        (home / CERTS_FOLDER).mkdir(mode=0o700)
-        (home / CLUSTER_FILE).write_text(text)
-        own = certs.node_files(home / CERTS_FOLDER, node_id)
-        own.ca.write_bytes(files.ca.read_bytes())
-        files.cert.rename(own.cert)
-        files.key.rename(own.key)
+        own = _make_home(folder / node_id, text)
+        write_files({own.ca: files.ca.read_bytes()})
+        move(files.cert, own.cert)
+        move(files.key, own.key)
+
+
+def _make_home(home: Path, text: str) -> certs.TlsFiles:
+    """Makes a node's folder with its cluster file, and returns where its certificates belong."""
+    make_folder(home, 0o700)
+    make_folder(home / CERTS_FOLDER, 0o700)
+    write_files({home / CLUSTER_FILE: text.encode()})
+    return certs.node_files(home / CERTS_FOLDER, home.name)
 
 
 def _write_credentials(path: Path, config: Config, ca_folder: Path, token: str) -> None:

@@ -11,8 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from tocsin._platform.files import sync_folder
-from tocsin._private_file import write_private
+from tocsin._durable import move, write_private
 from tocsin._transport import credentials
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin_node.security import certs
@@ -53,7 +52,6 @@ class Rotation:
             return []
         if not self._next_key.exists():
             write_private(self._next_key, certs.new_key(), replace=True)
-            sync_folder(self._folder)
         return _write(self._updates(certs.with_authority(self._bundle, self._next_key)))
 
     def reissue(self, members: Members) -> list[Path]:
@@ -70,8 +68,7 @@ class Rotation:
         for path in self._nodes.values():
             updates[path.with_suffix(".key")], updates[path] = authority.rekey(path, self._days)
         changed = _write(updates)
-        self._next_key.replace(self._folder / certs.CA_KEY)
-        sync_folder(self._folder)
+        move(self._next_key, self._folder / certs.CA_KEY)
         return [*changed, self._folder / certs.CA_KEY]
 
     def finish(self, members: Members) -> list[Path]:
@@ -152,5 +149,4 @@ def _trusted(member: NodeDiagnostics) -> frozenset[bytes]:
 def _write(updates: Mapping[Path, bytes]) -> list[Path]:
     for path, content in updates.items():
         write_private(path, content, replace=True)
-        sync_folder(path.parent)
     return list(updates)

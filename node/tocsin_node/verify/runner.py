@@ -27,6 +27,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from tocsin import TocsinError
+from tocsin._durable import write_files
 from tocsin_node.runtime import stopping
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.verify import report
@@ -309,9 +310,9 @@ def write_reports(
 ) -> None:
     """Writes the JSON and HTML reports, if they were requested."""
     if options.json_file:
-        Path(options.json_file).write_text(json.dumps(everything, indent=1) + "\n")
+        write_files({Path(options.json_file): json.dumps(everything, indent=1).encode() + b"\n"})
     if options.html_file:
-        Path(options.html_file).write_text(report.as_html(drills, not_held))
+        write_files({Path(options.html_file): report.as_html(drills, not_held).encode()})
         console.print(f"wrote the report to {options.html_file}")
 
 

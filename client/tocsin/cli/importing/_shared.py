@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
+from tocsin._durable import make_folder, write_files
 from tocsin._imports.job_files import job_file, job_names
 from tocsin._imports.report import DEFINITIONS_MAX, Imported
 from tocsin._imports.summary import some
@@ -248,10 +249,10 @@ def _write(
                 f"no files were written, because these have other content: {some(edited)}; "
                 "pass --force to replace them, or --prefix if they are other jobs"
             )
-        folder.mkdir(parents=True, exist_ok=True)
-        for result in results:
-            result.path.write_bytes(result.text.encode())
-        for name, text in files.items():
-            (folder / name).write_bytes(text.encode(errors="surrogateescape"))
+        make_folder(folder)
+        write_files({result.path: result.text.encode() for result in results})
+        write_files(
+            {folder / name: text.encode(errors="surrogateescape") for name, text in files.items()}
+        )
     except OSError as error:
         raise click.ClickException(f"cannot write to {out}: {error.strerror}") from error

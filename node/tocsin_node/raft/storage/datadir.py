@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tocsin._durable import make_folder
 from tocsin._platform.files import lock, sync, sync_folder
 from tocsin_node.raft.errors import (
     DataDirInUse,
@@ -138,7 +139,7 @@ class DataDir:
                 founders.
         """
         try:
-            path.mkdir(parents=True, exist_ok=True)
+            make_folder(path)
             lock_fd = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise WrongDataDir(f"data folder {path} cannot be used: {error.strerror}") from error

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tocsin._durable import make_folder
 from tocsin_node.config import Config
 from tocsin_node.core.rules.limits import pause_gate
 from tocsin_node.core.sharding import HOME, ShardState
@@ -88,7 +89,7 @@ def make(config: Config, node_ids: Sequence[str], decided: ShardedPlan) -> None:
     Home's come first: they list the shards, so a node notices if the restore was interrupted.
     """
     start, home = decided.start, editions.EMPTY
-    config.data_dir.mkdir(parents=True, exist_ok=True)
+    make_folder(config.data_dir)
     for shard in decided.shards:
         part = decided.survey.parts[shard].part
         state = load_part(part)

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
-from tocsin._platform.files import sync_folder
+from tocsin._durable import make_folder
 from tocsin_node.config import Config, parse_node
 from tocsin_node.raft.errors import WrongDataDir, recovery_advice
 from tocsin_node.raft.storage.datadir import DataDir, has_identity, write_durably
@@ -107,8 +107,7 @@ def create(config: Config, node_id: str, plan: Plan, *, rejoin: bool) -> None:
     folder = shard_folder(config.data_dir, node_id, plan.id)
     if has_identity(folder):
         return
-    folder.mkdir(exist_ok=True)
-    sync_folder(config.data_dir)
+    make_folder(folder)
     write_plan(folder, plan)
     DataDir.claim(
         folder,
