@@ -2,7 +2,8 @@
 
 The jobs that come due in the same second form a "wave". Waves take turns, so a job never waits for
 the whole herd of an earlier second. Within a wave, each namespace first fires one job. After that,
-higher priorities go first, and namespaces take turns. Every wave is finite, so no job starves.
+higher priorities go first, and namespaces take turns. Within a namespace and priority, queues take
+turns, and the jobs that are soonest due again go first. Every wave is finite, so no job starves.
 
 The order holds job names and is only a hint: a name may repeat or be outdated, so the caller checks
 each against the state. The order is not replicated.
@@ -15,9 +16,11 @@ from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 
 from tocsin_node.core.model import SECOND_MS, Job
+from tocsin_node.planning import planner
 from tocsin_node.runtime.gathering import GATHER_MS
 
 PRIORITIES = 10
+RARITY_MAX = 64  # of a job that is due for the last time
 # After this many jobs that came due in one second have fired, those of another second get a turn.
 WAVE_TURN = 50
 # If more jobs with jitter than this are due in one second, they fire in batches at multiples of
@@ -25,31 +28,67 @@ WAVE_TURN = 50
 GATHER_ABOVE = 200
 
 
+class _Lane:
+    """The jobs of one wave, namespace and priority."""
+
+    __slots__ = ("_round", "queues")
+
+    def __init__(self) -> None:
+        self.queues: dict[str, dict[int, deque[str]]] = {}  # by queue and `_rarity`; none is empty
+        self._round: list[str] = []  # the queues that still have a turn in this round, next last
+
+    def add(self, name: str, queue: str, rarity: int) -> None:
+        fifos = self.queues.get(queue) or self.queues.setdefault(queue, {})
+        (fifos.get(rarity) or fifos.setdefault(rarity, deque())).append(name)
+
+    def pop(self) -> str:
+        queues = self.queues
+        if len(queues) > 1 and not self._round:
+            self._round = sorted(queues, key=lambda queue: min(queues[queue]))[::-1]
+        queue = self._round.pop() if self._round else next(iter(queues))
+        fifos = queues[queue]
+        names = fifos[rarity := min(fifos)]
+        if len(names) == 1:
+            del fifos[rarity]
+            if not fifos:
+                del queues[queue]
+        return names.popleft()
+
+
+def _rarity(job: Job) -> int:
+    """The order of magnitude of the time from a job's next occurrence to the one after it."""
+    try:
+        interval_ms = planner.interval_ms(job)
+    except Exception:
+        return 0  # The ticker reports the error when it plans the job.
+    return RARITY_MAX if interval_ms is None else interval_ms.bit_length()
+
+
 class _Wave:
-    """The jobs due in one second. Each namespace and priority has its own FIFO, called a lane."""
+    """The jobs due in one second."""
 
     __slots__ = ("_first", "_lanes", "_top", "_turns", "count")
 
     def __init__(self) -> None:
         self.count = 0
-        self._lanes: dict[str, dict[int, deque[str]]] = {}  # by namespace and priority
-        # The FIFOs, by priority, of each namespace that has not fired a job in this wave yet. Each
+        self._lanes: dict[str, dict[int, _Lane]] = {}  # by namespace and priority
+        # The lanes, by priority, of each namespace that has not fired a job in this wave yet. Each
         # of these namespaces fires one job before any other namespace gets a turn.
-        self._first: deque[dict[int, deque[str]]] = deque()
-        self._turns: list[deque[deque[str]]] = [deque() for _ in range(PRIORITIES)]
+        self._first: deque[dict[int, _Lane]] = deque()
+        self._turns: list[deque[_Lane]] = [deque() for _ in range(PRIORITIES)]
         self._top = 0  # no priority above this one has jobs left in `_turns`
 
-    def add(self, name: str, namespace: str, priority: int) -> None:
+    def add(self, name: str, namespace: str, priority: int, queue: str, rarity: int) -> None:
         lanes = self._lanes.get(namespace)
         if lanes is None:
             lanes = self._lanes[namespace] = {}
             self._first.append(lanes)
         lane = lanes.get(priority)
-        if not lane:  # an emptied FIFO may have been dropped from `_turns`, so start a new one
-            lane = lanes[priority] = deque()
+        if lane is None or not lane.queues:  # an emptied lane may have been dropped from `_turns`
+            lane = lanes[priority] = _Lane()
             self._turns[priority].append(lane)
             self._top = max(self._top, priority)
-        lane.append(name)
+        lane.add(name, queue, rarity)
         self.count += 1
 
     def pop(self) -> str:
@@ -57,14 +96,14 @@ class _Wave:
         self.count -= 1
         if self._first:
             lanes = self._first.popleft()
-            return lanes[max(lanes)].popleft()
+            return lanes[max(lanes)].pop()
         while True:
             turns = self._turns[self._top]
             if not turns:
                 self._top -= 1
-            elif lane := turns.popleft():
-                name = lane.popleft()
-                if lane:
+            elif (lane := turns.popleft()).queues:
+                name = lane.pop()
+                if lane.queues:
                     turns.append(lane)
                 return name
 
@@ -87,8 +126,8 @@ class FiringOrder:
         self._rotation: deque[int] = deque()  # the seconds in `_waves` that are due, taking turns
         self._turn_left = WAVE_TURN
         # Jobs that are due between whole seconds, as a heap of (due time, name, namespace,
-        # priority). Each moves to `_waves` when it is due.
-        self._jittered: list[tuple[int, str, str, int]] = []
+        # priority, queue, rarity). Each moves to `_waves` when it is due.
+        self._jittered: list[tuple[int, str, str, int, str, int]] = []
         # How many jobs were added to `_jittered` for each second, including those already taken
         # out.
         self._jittered_counts: dict[int, int] = {}
@@ -104,12 +143,13 @@ class FiringOrder:
             name, due_ms = job.name, job.due_time_ms or 0
             namespace = name.partition("/")[0]
             priority = priority_of(namespace, job.template.priority)
+            entry = name, namespace, priority, job.template.queue, _rarity(job)
             second = max(due_ms, now_ms) // SECOND_MS
             if due_ms > now_ms and due_ms % SECOND_MS:
-                heappush(self._jittered, (due_ms, name, namespace, priority))
+                heappush(self._jittered, (due_ms, *entry))
                 counts[second] = counts.get(second, 0) + 1
             else:
-                (self._waves.get(second) or self._new_wave(second)).add(name, namespace, priority)
+                (self._waves.get(second) or self._new_wave(second)).add(*entry)
 
     def _new_wave(self, second: int) -> _Wave:
         wave = self._waves[second] = _Wave()
@@ -124,9 +164,9 @@ class FiringOrder:
             until_ms -= now_ms % GATHER_MS
             self.gathers_until_ms = (second + 1) * SECOND_MS
         while jittered and jittered[0][0] <= until_ms:
-            due_ms, name, namespace, priority = heappop(jittered)
-            own = due_ms // SECOND_MS
-            (self._waves.get(own) or self._new_wave(own)).add(name, namespace, priority)
+            item = heappop(jittered)
+            own = item[0] // SECOND_MS
+            (self._waves.get(own) or self._new_wave(own)).add(*item[1:])
         while self._future and self._future[0] <= second:
             self._rotation.append(heappop(self._future))
         for past in [each for each in self._jittered_counts if each < second]:

@@ -42,7 +42,7 @@ BATCHES_IN_FLIGHT_MAX = 6
 # Jobs are read into the firing order this long before they are due. That leaves enough time to sort
 # a million jobs that are due at once.
 READ_AHEAD_MS = 10_000
-READ_STEP = 500  # number of jobs read between checks for whether to yield to the event loop
+READ_STEP = 50  # number of jobs read between checks for whether to yield to the event loop
 SKIPS_MAX = 500  # a pass ends after skipping this many jobs that are not due or cannot be planned
 # Retry delay for a job whose `Fire` was rejected because the log entry's timestamp was still before
 # the job's due time, which is rare.

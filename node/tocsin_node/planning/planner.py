@@ -102,6 +102,15 @@ def latest_time(spec: JobSpec, *, anchor_time_ms: int, after_ms: int, until_ms: 
     return _timetable(spec, anchor_time_ms).latest_at_or_before(until_ms, after_ms)
 
 
+def interval_ms(job: Job) -> int | None:
+    """The time from a job's next nominal time to the following one, if any. Ignores calendars."""
+    schedules, next_ms = job.template.schedules, job.next_time_ms or 0
+    if len(schedules) == 1 and not schedules[0].cron:
+        return schedules[0].every_ms or None  # This saves building a timetable for each job.
+    following_ms = _timetable(job.template, job.anchor_time_ms).next_after(next_ms)
+    return None if following_ms is None else following_ms - next_ms
+
+
 def due(job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0) -> Answer:
     """Decides the nominal times that are due now, oldest first, up to one command's limit.
 
