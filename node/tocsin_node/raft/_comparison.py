@@ -78,6 +78,12 @@ class Comparison:
         if self._core.is_leader() and not is_busy and self._core.now() >= self._reuse_until:
             self._ask("digest")
 
+    def request_checkpoint(self) -> None:
+        """Asks every member to take a snapshot now, if this node leads."""
+        if self._core.is_leader():
+            self._may_realign = True
+            self._ask("checkpoint")
+
     def note_checkpoint(self, index: int) -> None:
         """Records that a checkpoint (a periodic snapshot) was due after the entry at `index`."""
         self._checkpoints.append(index)

@@ -26,6 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from tocsin_node.raft._bursts import Bursts, is_worth_a_snapshot
 from tocsin_node.raft._comparison import Comparison
 from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._frames import Message
@@ -146,6 +147,7 @@ class Snapshots:
         self._on_progress = on_progress
         self._entries = 0
         self._bytes = 0
+        self._bursts = Bursts()
         self.comparison = Comparison(
             core,
             members,
@@ -191,6 +193,7 @@ class Snapshots:
         """Takes a periodic snapshot if one is due after this entry, which was just applied."""
         self._entries += 1
         self._bytes += size_bytes
+        self._bursts.add(size_bytes)
         if self._entries >= self._every_entries or self._bytes >= self._every_bytes:
             self.comparison.note_checkpoint(index)
             self._checkpoint(index, term)
@@ -198,6 +201,7 @@ class Snapshots:
 
     def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
+        self._bursts.reset()
         if self._postponed is not None:
             self._write()  # The next snapshot is already due, so write the postponed one now.
         self._overdue = self._busy
@@ -240,12 +244,21 @@ class Snapshots:
         """
         if self._postponed is not None and not self._is_behind():
             self._write()
+        if self._bursts.has_ended(self._core.now()):
+            self._after_burst()
         if self._copies:
             captured, future = self._copies[0]
             if future.cancelled() or not captured.copy_on():
                 self._copies.popleft()
                 if not future.cancelled():
                     future.set_result(captured)
+
+    def _after_burst(self) -> None:
+        size = self.newest.size_bytes if self.newest else 0
+        if not self._busy and is_worth_a_snapshot(
+            self._bytes, every_bytes=self._every_bytes, snapshot_bytes=size
+        ):
+            self.comparison.request_checkpoint()
 
     def _copied(self, base: Base, future: asyncio.Future[Captured]) -> None:
         self._postponed = (base, future.result())

@@ -1,0 +1,36 @@
+"""A burst of writes is followed by a snapshot, so that a restart need not apply it again."""
+
+import pytest
+
+from tocsin_node.raft import _bursts
+
+MIB = 2**20
+
+
+async def test_every_member_takes_the_same_snapshot_after_a_burst(new_cluster, monkeypatch):
+    monkeypatch.setattr(_bursts, "WINDOW_S", 0.1)
+    monkeypatch.setattr(_bursts, "BYTES_MIN", 1)
+    cluster = new_cluster(3, snapshot_every_bytes=80_000)
+    await cluster.start()
+    leader = (await cluster.leader()).engine
+    await leader.propose(b"k=" + b"v" * 10_000)
+    snapshots = [member.engine._snapshots for member in cluster.members.values()]
+    await cluster.until(lambda: all(each.newest for each in snapshots))
+    assert {each.newest.at for each in snapshots} == {leader.applied_index}
+
+
+def test_a_steady_load_is_no_burst_and_does_not_hide_the_end_of_one():
+    bursts, ended = _bursts.Bursts(), []
+    for window, size in enumerate([0, 5, 4, 5, 100, 60, 5, 5]):
+        bursts.add(size * MIB)
+        if bursts.has_ended(window * _bursts.WINDOW_S):
+            ended.append(window)
+            bursts.reset()
+    assert ended == [6]
+
+
+@pytest.mark.parametrize(("every", "snapshot", "least"), [(16, 0, 8), (800, 0, 100), (64, 400, 50)])
+def test_a_large_state_or_interval_needs_a_larger_burst(every, snapshot, least):
+    sizes = {"every_bytes": every * MIB, "snapshot_bytes": snapshot * MIB}
+    assert _bursts.is_worth_a_snapshot(least * MIB, **sizes)
+    assert not _bursts.is_worth_a_snapshot(least * MIB - 1, **sizes)
