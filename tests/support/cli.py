@@ -451,9 +451,9 @@ class FakeClient:
         )
         return CalendarPreview(stretches=(last,), warnings=("nothing is left",))
 
-    def list_workers(self, *, with_lost: bool = False) -> list[types.WorkerInfo]:
+    def list_workers(self, *, with_lost: bool = False, queue: str = "") -> list[types.WorkerInfo]:
         self._note("list_workers")
-        return self.workers
+        return [each for each in self.workers if not queue or queue in each.queues]
 
     def cluster_status(self, node_id: str | None = None) -> ClusterStatus:
         self._note("cluster_status", node_id)

@@ -32,7 +32,7 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
     """
     try:
         with client._optional():
-            workers = client.list_workers()
+            workers = client.list_workers(queue=job.queue)
     except ApiError:
         return ""  # the command succeeded; a failed advisory check must not fail it
     if any(job.handler in each.handlers and job.queue in each.queues for each in workers):

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
+from tocsin.cli._fleet import Listing, list_options
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, partial_option, pass_settings
 from tocsin.cli._output import Column
 from tocsin.types import Host
+
+_STATES = "connected", "disconnected", "absent"
 
 
 @click.group()
@@ -27,43 +32,52 @@ def host() -> None:
 
 
 @host.command("list", short_help="List the hosts in the roster.")
-@click.option(
-    "--queue", default="", metavar="NAME", shell_complete=_complete.queues, help="Only this queue."
-)
+@list_options(_STATES, ("queue", "principal"))
 @partial_option
 @global_options
 @pass_settings
-def list_(settings: Settings, /, *, queue: str) -> None:
+def list_(settings: Settings, /, **options: Any) -> None:
     """List the hosts in the roster, including absent ones.
 
     \b
     Examples:
       tocsin host list --queue web
+      tocsin host list --state absent
+      tocsin host list --group-by queue
     """
+    listing, empty = Listing(settings, **options), "no hosts; start a worker with --host NAME"
     with settings.client() as client:
-        hosts = client.list_hosts(queue)
-    _output.show_list(
-        settings,
+        hosts = client.list_hosts(listing.queue)
+    hosts = [each for each in hosts if listing.matches(_state(each), [each.name], each.labels)]
+    if listing.group_by:
+        members = ((getattr(each, listing.group_by), {_state(each): 1}) for each in hosts)
+        listing.show_groups(members, _STATES, empty=empty)
+        return
+    listing.show(
         hosts,
         [
             Column("HOST", lambda each: each.name),
             Column("QUEUE", lambda each: each.queue),
-            Column("STATE", _state),
+            Column("STATE", _state_text),
             Column("LABELS", lambda each: ",".join(map("=".join, sorted(each.labels.items())))),
             Column("PRINCIPAL", lambda each: each.principal, wide=True),
             Column("JOINED", lambda each: shown_instant(each.join_time), wide=True),
         ],
         to_json=as_json,
         name=lambda each: each.name,
-        empty="no hosts; start a worker with --host NAME",
+        empty=empty,
     )
 
 
 def _state(found: Host) -> str:
     if found.connected:
         return "connected"
-    since = found.absent_since_time
-    return "disconnected" if since is None else f"absent since {shown_instant(since)}"
+    return "disconnected" if found.absent_since_time is None else "absent"
+
+
+def _state_text(found: Host) -> str:
+    state = _state(found)
+    return f"absent since {shown_instant(found.absent_since_time)}" if state == "absent" else state
 
 
 @host.command(short_help="Remove a host from the roster.")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +11,7 @@ import click
 
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _last_attempts, _output
+from tocsin.cli._fleet import Listing, list_options
 from tocsin.cli._json import as_json
 from tocsin.cli._options import (
     Settings,
@@ -43,6 +44,12 @@ if TYPE_CHECKING:
 
 LOOK_EVERY_S = 0.5  # between checks for drained workers
 GONE_AFTER = 2  # consecutive checks that must find none of them
+_STATES = "working", "draining", "stuck", "lost"
+_GROUPS: Mapping[str, Callable[[WorkerInfo], Sequence[str]]] = {
+    "queue": lambda worker: worker.queues or [""],
+    "host": lambda worker: [worker.host],
+    "sdk": lambda worker: [worker.sdk],
+}
 
 
 @click.group()
@@ -117,10 +124,11 @@ worker.add_command(run_python)
 
 
 @worker.command("list", short_help="List workers.")
+@list_options(_STATES, _GROUPS)
 @partial_option
 @global_options
 @pass_settings
-def list_(settings: Settings) -> None:
+def list_(settings: Settings, /, **options: Any) -> None:
     """List the workers connected to the leader, and lost workers.
 
     A lost worker is disconnected but still holds leases. It is listed as lost until it reconnects
@@ -130,12 +138,28 @@ def list_(settings: Settings) -> None:
     \b
     Examples:
       tocsin worker list
+      tocsin worker list --group-by queue
+      tocsin worker list --queue reports --state draining
       tocsin worker list -o json | jq '.[].busy'
     """
+    listing, empty = Listing(settings, **options), "no workers: start one with tocsin worker shell"
     with settings.client() as client:
-        workers = client.list_workers(with_lost=True)
-    _output.show_list(
-        settings,
+        workers = [
+            each
+            for each in client.list_workers(with_lost=True, queue=listing.queue)
+            if listing.matches(
+                _state(each), (each.worker_id, each.host, each.sdk, *each.handlers), each.labels
+            )
+        ]
+    if listing.group_by:
+        members = (
+            (group, {_state(each): 1, "busy": each.busy, "slots": each.slots})
+            for each in workers
+            for group in _GROUPS[listing.group_by](each)
+        )
+        listing.show_groups(members, (*_STATES, "busy", "slots"), empty=empty)
+        return
+    listing.show(
         workers,
         [
             Column("WORKER", lambda worker: worker.worker_id),
@@ -156,7 +180,7 @@ def list_(settings: Settings) -> None:
         ],
         to_json=as_json,
         name=lambda worker: worker.worker_id,
-        empty="no workers: start one with tocsin worker shell",
+        empty=empty,
         spare=("LAST HEARTBEAT", "QUEUES"),
     )
     if left_out := [worker.worker_id for worker in workers if worker.left_out_queues]:

@@ -15,21 +15,25 @@ from tocsin.v1 import worker_pb2
 class WorkerCalls(ServiceCalls):
     """Listing and draining workers, and the roster of hosts."""
 
-    async def list_workers(self, *, with_lost: bool = False) -> list[WorkerInfo]:
+    async def list_workers(self, *, with_lost: bool = False, queue: str = "") -> list[WorkerInfo]:
         """Returns the workers that are connected to the leader, sorted by ID.
 
         Args:
             with_lost: Include disconnected workers that still hold leases.
+            queue: Only the workers of this queue. The queues of a lost worker are not known.
 
         Example:
             >>> [worker.handlers for worker in client.list_workers()]
             [('report',)]
         """
         workers: list[WorkerInfo] = []
-        request = worker_pb2.ListWorkersRequest(with_lost=with_lost, page_size=PAGE_SIZE)
+        request = worker_pb2.ListWorkersRequest(
+            with_lost=with_lost, queue=queue, page_size=PAGE_SIZE
+        )
         async for page in self._pages(lambda s: s.workers.ListWorkers, request):
             workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
-        return workers
+        # An older leader ignores the queue.
+        return [each for each in workers if not queue or queue in each.queues]
 
     async def list_hosts(self, queue: str = "") -> list[Host]:
         """Returns the roster of one queue or of all, sorted by name. It includes absent hosts.

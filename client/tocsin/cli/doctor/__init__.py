@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
 
@@ -13,17 +14,25 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.cli.doctor._survey import survey_cluster, survey_host
 
+# These checks can report each of thousands of queues or workers, so only the first few are printed.
+FLEET_CHECKS = "queues", "workers", "hosts"
+SHOWN_MAX = 10
+
 
 @click.command(short_help="Find common problems and show how to fix them.")
 @click.option("--node", metavar="ID", help="Check this host for a stopped node instead.")
+@click.option(
+    "--search", default="", metavar="TEXT", help="Show all findings with this text, and no others."
+)
 @global_options
 @pass_settings
 @click.pass_context
-def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None) -> None:
+def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None, search: str) -> None:
     """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and blocked jobs.
 
     Every member is asked directly, so this also works without a leader. On a secured cluster it
     needs the monitor role. Passed checks are summarized; -o wide lists them with their figures.
+    It also lists all findings about queues, workers and hosts, instead of ten of each.
 
     Exit code: 0 if there are at most warnings, 8 if a check failed or could not run.
 
@@ -34,6 +43,11 @@ def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None) -> No
     """
     findings = list(survey_host(settings, node) if node else survey_cluster(settings))
     healthy = all(each.level in (Level.OK, Level.WARNING) for each in findings)
+    findings = [
+        each
+        for each in findings
+        if search.casefold() in f"{each.check} {each.subject}: {each.message}".casefold()
+    ]
     _output.show_object(
         settings,
         lambda: {
@@ -41,7 +55,7 @@ def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None) -> No
             "findings": [asdict(each) | {"level": each.level.value} for each in findings],
         },
         name="healthy" if healthy else "unhealthy",
-        text=lambda: _print(findings, wide=settings.output == "wide"),
+        text=lambda: _print(findings, wide=settings.output == "wide" or bool(search)),
     )
     if not healthy:
         ctx.exit(EXIT_DEGRADED)
@@ -53,9 +67,15 @@ def _print(findings: Sequence[Finding], *, wide: bool) -> None:
         passed = [each.subject for each in group if each.level is Level.OK]
         if passed and not wide:
             click.echo(f"{Level.OK:8} {check:13} {_output.safe(', '.join(passed))}")
+        rest: list[Finding] = []
+        if check in FLEET_CHECKS and len(group) > SHOWN_MAX and not wide:
+            group.sort(key=lambda each: each.level is not Level.FAILED)
+            group, rest = group[:SHOWN_MAX], group[SHOWN_MAX:]
         for each in group:
             if wide or each.level is not Level.OK:
                 text = _output.safe(f"{each.subject}: {each.message}")
                 click.echo(f"{each.level:8} {check:13} {text}")
             if each.fix:
                 click.echo(f"{'':22} fix: {_output.safe(each.fix)}")
+        for level, count in Counter(each.level for each in rest).items():
+            click.echo(f"{level:8} {check:13} and {count} more; --search {check} lists all")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Callable, Sequence
 
 from starlette.responses import Response
 
@@ -14,6 +15,12 @@ from tocsin_node.web.pages.view import View
 PAGE_SIZE = 100
 MOVES_SHOWN = 10
 QUEUE_STALLS = ("queue_paused", "not_granted", "no_worker", "stranded")  # their subject is a queue
+_WORKER_STATES: dict[str, Callable[[worker_pb2.Worker], bool]] = {
+    "busy": lambda worker: worker.busy > 0,
+    "draining": lambda worker: worker.draining,
+    "stuck": lambda worker: worker.stuck > 0,
+    "lost": lambda worker: worker.lost,
+}
 
 
 async def queues(view: View) -> Response:
@@ -29,15 +36,32 @@ async def queues(view: View) -> Response:
         jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
     text = view.query("q").lower()
     names = sorted(name for name in {*listed, *serving, *jobs, *stalls} if text in name)
+    workers = [each for each in workers if text in _search_text(each)]
+    by_state = {state: list(filter(test, workers)) for state, test in _WORKER_STATES.items()}
+    shown = by_state.get(view.query("show"), workers)
     return view.render(
         "queues",
         queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
-        workers=[w for w in workers if text in " ".join([w.worker_id, *w.queues]).lower()],
+        workers=shown,
+        by_state={"": workers, **by_state},
+        queue_page=_page(names, view.number("page")),
+        worker_page=_page(shown, view.number("worker_page")),
         serving=serving,
         jobs=jobs,
         stalls=dict(stalls),
         page_size=PAGE_SIZE,
     )
+
+
+def _search_text(worker: worker_pb2.Worker) -> str:
+    names = worker.worker_id, worker.host, worker.sdk, *worker.queues, *worker.handlers
+    return " ".join([*names, *map("=".join, worker.labels.items())]).lower()
+
+
+def _page(items: Sequence[object], number: int) -> range:
+    """The positions on a page, counted from 0. A list that has shrunk shows its last page."""
+    start = min(number, max(0, len(items) - 1) // PAGE_SIZE) * PAGE_SIZE
+    return range(start, min(start + PAGE_SIZE, len(items)))
 
 
 async def members(view: View) -> Response:

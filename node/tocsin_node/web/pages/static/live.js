@@ -59,7 +59,7 @@ function replace(fresh) {
 function applyQuery(form) {
   const url = new URL(location.href);
   const values = new FormData(form);
-  for (const name of ["page", ...$$("[name]", form).map((field) => field.name)]) {
+  for (const name of ["page", "worker_page", ...$$("[name]", form).map((field) => field.name)]) {
     if (values.get(name)) url.searchParams.set(name, values.get(name));
     else url.searchParams.delete(name);
   }
