@@ -1,0 +1,1 @@
+"""Benchmarks with thousands of workers. `company.py` has the set-up that they share."""

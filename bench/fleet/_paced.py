@@ -1,0 +1,78 @@
+"""A scripted worker that follows the leader's `Pace`, as the current library does."""
+
+from __future__ import annotations
+
+from bench.fleet._scripted import BEAT_S, LOOK_UP_S, SILENCE_S, Scripted, seconds
+from tocsin._transport.retry import Failure
+from tocsin.v1 import worker_pb2
+
+DIALS_PER_RETURN = 4
+
+
+class Paced(Scripted):
+    ping_s = 120.0
+    _pace: worker_pb2.Pace | None = None
+    _failed_dials = 0
+
+    async def run(self) -> None:
+        self._hello.reads_pace = True
+        await super().run()
+
+    def _is_resting(self) -> bool:
+        return self._pace is not None and not (self._held or self._unconfirmed or self._unreported)
+
+    def _pause_s(self, failure: Failure, pause_s: float) -> float:
+        self._failed_dials = 0 if self._is_welcomed else self._failed_dials + 1
+        has_waited = self._is_welcomed and failure.code == "DEADLINE_EXCEEDED"
+        is_due = self._failed_dials % DIALS_PER_RETURN == 0 and failure.reason != "OVERLOADED"
+        if self._is_resting() and is_due and not has_waited:
+            return max(pause_s, seconds(self._pace.return_after))
+        return super()._pause_s(failure, pause_s)
+
+    def _look_up(self) -> None:
+        if self._pace is None:
+            super()._look_up()
+
+    def _take(self, frame: worker_pb2.SessionResponse) -> None:
+        ack = frame.heartbeat_ack
+        if ack.seq or frame.HasField("welcome"):
+            self._follow(ack if ack.seq else frame.welcome)
+        super()._take(frame)
+        if ack.prompt:
+            self._beat()
+
+    def _follow(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
+        if self._pace is not None and not answer.HasField("pace"):
+            self._after(LOOK_UP_S, self._look_up)
+        self._pace = answer.pace if answer.HasField("pace") else None
+        self._hello.fleet_return.CopyFrom(answer.pace.fleet_return)
+        if self._pace is not None:
+            for address in self._links.keys() - {self._address, self._leader}:
+                self._retire(address)
+
+    def _first_beat(self) -> None:
+        if self._pace is None:
+            self._beat()
+
+    def _beat(self) -> None:
+        super()._beat()
+        if self._pace is None or {"_give_up", "_suspect"} & self._timers.keys():
+            return
+        if self._is_resting():
+            self._after(SILENCE_S + seconds(self._pace.return_after), self._give_up)
+        else:
+            super()._expect_frame()
+
+    def _beat_s(self) -> float:
+        if self._pace is None:
+            return BEAT_S
+        interval_s = seconds(self._pace.interval)
+        if self._is_resting():
+            return interval_s
+        return min(interval_s, max(BEAT_S, min(self._lease_s / 12, 2.5)))
+
+    def _expect_frame(self) -> None:
+        if self._pace is None:
+            super()._expect_frame()
+        if self._is_welcomed:
+            self._after(self._last_beat_s + self._beat_s() - self._loop.time(), self._beat)

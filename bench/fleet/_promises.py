@@ -1,0 +1,164 @@
+"""Scenarios that must hold on any machine. Each lists what did not under `broken`."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import subprocess
+import time
+from argparse import Namespace
+
+from bench._cluster import until as until_true
+from bench.fleet._steps import (
+    Found,
+    broken,
+    leader_failure,
+    lost_attempts,
+    period,
+    progress,
+    start_long_attempts,
+    store_jobs,
+)
+from bench.fleet.company import ROOT, WORKER_CORES, Company, running, until
+from tocsin_node.runtime.ports import free_ports
+
+GAP_S_MAX = 3.0  # between two starts of the job that fires every second, without a failover
+DEAD_WORKERS = 20
+
+
+async def failover(options: Namespace) -> Found:
+    async with running(options.teams) as company:
+        return await _survive(company, options)
+
+
+async def haproxy(options: Namespace) -> Found:
+    async with running(options.teams) as company:
+        return await _survive(company, options, endpoints=[_start_haproxy(company)])
+
+
+async def _survive(company: Company, options: Namespace, **way: list[str]) -> Found:
+    """A tenth of the workers run long attempts. Others get runs while they look for the leader."""
+    await company.start_tick()
+    busy = await start_long_attempts(company, options.workers // 10, hosts=True, **way)
+    rest = company.start_workers(
+        options.workers - busy.size, first_team=busy.size, hosts=True, **way
+    )
+    await rest.connected()
+    teams = range(busy.size, min(options.teams, options.workers), 20)
+    jobs = await store_jobs(company, "work", teams)
+    before = busy.counts() + rest.counts()
+    found = await period(company, options.seconds, busy, rest)
+    found["dropped"] = (busy.counts() + rest.counts() - before)["dropped"]
+    blocked: set[str] = set()
+    for number, fault in enumerate(options.faults, 1):
+        async with leader_failure(company, fault, busy, rest) as found[fault]:
+            began = time.time()
+            await company.client.trigger_many(jobs)
+            while rest.counts()["started"] < number * len(jobs) and time.time() < began + 120:
+                blocked.update(each.stall.message for each in await company.client.list_stalls())
+                await asyncio.sleep(1)
+            found[fault]["triggered_s"] = round(time.time() - began, 1)
+    logs = [company.scratch.folder / f"{node}.log" for node in company.scratch.node_ids]
+    found["absent"] = sum(log.read_text().count(" is absent") for log in logs)
+    found["blocked"], found["lost"] = len(blocked), await lost_attempts(company, busy)
+    found["broken"] = broken(
+        sessions_stay=not found["dropped"],
+        attempts_survive=not found["lost"],
+        no_host_is_absent=not found["absent"],
+        no_queue_is_blocked=not blocked,
+        runs_start=rest.counts()["started"] == len(options.faults) * len(jobs),
+        all_return=not any(found[fault]["missing"] for fault in options.faults),
+    )
+    return found
+
+
+def _start_haproxy(company: Company) -> str:
+    """Starts HAProxy with the manual's settings for the API port, and returns its address."""
+    page = (ROOT / "docs/operations/network.md").read_text()
+    config = page.split("```haproxy\n")[1].split("listen tocsin-web")[0]
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    config = config.replace("bind :7102", f"bind {address}")
+    nodes = iter(company.admin.endpoints.values())
+    path = company.scratch.folder / "haproxy.cfg"
+    path.write_text(re.sub(r"\w\.example:7102", lambda _: next(nodes), config))
+    with path.with_suffix(".log").open("w") as log:
+        company.scratch.processes["haproxy"] = subprocess.Popen(
+            [*WORKER_CORES, "haproxy", "-db", "-f", path], stdout=log, stderr=log
+        )
+    return address
+
+
+async def overload(options: Namespace) -> Found:
+    """Adds workers of release 0.4.0 until the leader serves at most half, then removes them."""
+    async with running(options.teams) as company:
+        await company.start_tick(paced=False)
+        busy = await start_long_attempts(company, min(100, options.teams), paced=False)
+        term, began, before = (await company.status()).term, time.time(), busy.counts()
+        fleets, offered, carried = [], busy.size, 0
+        while (more := max(options.workers, 2 * carried) - offered) > 0:
+            more = max(more, 200)
+            fleets.append(company.start_workers(more, first_team=offered, paced=False, per_s=200))
+            offered += more
+            await asyncio.sleep(more / 200)
+            found = await period(company, options.seconds, busy, *fleets)
+            carried = found["connected"]
+        status = await company.status()
+        found |= {
+            "offered": offered,
+            "alarms": status.alarms,
+            "gap_s": company.longest_gap_s(began),
+            "dropped_busy": (busy.counts() - before)["dropped"],
+            "others": sum((each.counts() for each in fleets), before - before),
+        }
+        progress("overloaded", found)
+
+        jobs = await store_jobs(company, "work", range(busy.size, min(options.teams, offered), 20))
+        began = time.time()
+        await company.client.trigger_many(jobs)
+        await until(
+            "refused workers take their runs",
+            lambda: sum(each.counts()["started"] for each in fleets) == len(jobs),
+        )
+        found["triggered_s"] = round(time.time() - began, 1)
+        found["gap_s"] = max(found["gap_s"], company.longest_gap_s(began))
+        found["elections"] = (await company.status()).term - term
+        for fault in options.faults:
+            async with leader_failure(company, fault, busy) as found[fault]:
+                await asyncio.sleep(35)  # longer than a lease
+                await period(company, 5, busy, *fleets)
+        found["lost"] = await lost_attempts(company, busy)
+        progress("served", found)
+        for each in fleets:
+            each.stop()
+
+        async def is_over() -> bool:
+            return not any("workers" in each for each in (await company.status()).alarms)
+
+        await until_true("the alarm ends", is_over, every_s=1)
+    found["broken"] = broken(
+        leader_stays=not found["elections"],
+        attempts_survive=not found["lost"] and not found["dropped_busy"],
+        tick_continues=found["gap_s"] < GAP_S_MAX,
+        alarm_is_raised=any("workers" in each for each in status.alarms),
+    )
+    return found
+
+
+async def dead(options: Namespace) -> Found:
+    """Twenty frozen workers are ahead of a live one on the queue of a run with one attempt."""
+    async with running(options.teams) as company:
+        await company.start_workers(options.workers, queue="common").connected()
+        [job] = await store_jobs(company, "work", [0])
+        company.teams = 1  # so that all further workers are that team's
+        found = {}
+        for name, silent_s in ("just_dead", 0), ("long_dead", 3):
+            frozen = await company.start_workers(DEAD_WORKERS).connected()
+            alive = await company.start_workers(1, real=True).connected()
+            frozen.freeze()
+            await asyncio.sleep(silent_s)
+            began = time.time()
+            run = await (await company.client.trigger(job)).wait(timeout=120)
+            found[name] = {"state": run.state, "took_s": round(time.time() - began, 2)}
+            frozen.stop()
+            alive.stop()
+    return found | {"broken": broken(**{k: v["state"] == "SUCCEEDED" for k, v in found.items()})}

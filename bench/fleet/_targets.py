@@ -1,0 +1,62 @@
+"""What an idle fleet costs: the nodes' CPU, a lone job's start, and the pause at a failover."""
+
+from __future__ import annotations
+
+import asyncio
+from argparse import Namespace
+
+from bench._cluster import spread
+from bench.fleet._steps import Found, leader_failure, period, progress
+from bench.fleet.company import Company, Fleet, running
+
+
+async def idle(options: Namespace) -> Found:
+    """Every other round reverses the order, to cancel drift."""
+    rounds = []
+    for number in range(options.rounds):
+        sides = [_alone, _with_fleet, _other][:: -1 if number % 2 else 1]
+        rounds.append({side.__name__[1:]: await side(options) for side in sides})
+        progress("ratios", _ratios(**rounds[-1]))
+    ratios = [_ratios(**each) for each in rounds]
+    return {"rounds": rounds} | {key: spread([r[key] for r in ratios]) for key in ratios[0]}
+
+
+def _ratios(alone: Found, with_fleet: Found, other: Found) -> dict[str, float]:
+    ratios = {
+        "cpu_ratio": with_fleet["nodes_percent"] / other["nodes_percent"],
+        "lateness_ratio": with_fleet["lateness_ms"] / alone["lateness_ms"],
+    }
+    for fault in alone.keys() & {"kill", "freeze"}:
+        ratios[f"{fault}_ratio"] = with_fleet[fault]["gap_s"] / alone[fault]["gap_s"]
+    return ratios
+
+
+async def _alone(options: Namespace) -> Found:
+    async with running(options.teams) as company:
+        await company.start_tick()
+        return await period(company, options.seconds / 3) | await _failovers(company, options)
+
+
+async def _with_fleet(options: Namespace) -> Found:
+    async with running(options.teams) as company:
+        await company.start_tick()
+        fleet = await company.start_workers(options.workers).connected()
+        await asyncio.sleep(options.seconds)  # until every worker has begun to send heartbeats
+        found = await period(company, options.seconds, fleet)
+        return found | await _failovers(company, options, fleet)
+
+
+async def _other(options: Namespace) -> Found:
+    async with running(options.teams, version=options.against) as company:
+        await company.start_tick()
+        fleet = await company.start_workers(options.workers // 10, per_s=100).connected()
+        await asyncio.sleep(options.seconds / 6)
+        return await period(company, options.seconds / 3, fleet)
+
+
+async def _failovers(company: Company, options: Namespace, *fleets: Fleet) -> Found:
+    found = {}
+    for fault in options.faults:
+        async with leader_failure(company, fault, *fleets) as found[fault]:
+            pass
+    return found

@@ -1,0 +1,249 @@
+"""A secured three-node cluster on loopback, with many teams and their workers.
+
+Team N has the namespace, queue and worker token `tN`, and may also use the queue `common`. The
+nodes run on one half of the cores, and the workers on the other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import os
+import resource
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pathlib import Path
+
+from bench import _cluster
+from bench.fleet import _counts
+from tocsin import ApiError, ClusterStatus, Every, Job
+from tocsin._transport import credentials
+from tocsin.access import AccessPolicy, NamespacePolicy, Principal
+from tocsin.client._access import generate_token
+
+ROOT = Path(__file__).resolve().parents[2]
+RELEASE = "2506bc0b"  # 0.4.0, the last release whose workers take no pace
+PER_PROCESS = 3_500  # scripted workers; each can have five connections while it searches
+TEAMS_PER_REQUEST = 250
+
+_CORES = sorted(os.sched_getaffinity(0))
+_HALF = len(_CORES) // 2
+NODE_CORES, WORKER_CORES = (
+    ("taskset", "-c", ",".join(map(str, cores or _CORES)))
+    for cores in (_CORES[:_HALF], _CORES[_HALF:])
+)
+
+
+def source_of(version: str) -> dict[str, str]:
+    """The environment in which Python imports a checkout's or a commit's Tocsin; "" is this one."""
+    if not version:
+        return {"PYTHONDONTWRITEBYTECODE": ""}
+    folder = Path(version).absolute()
+    if not folder.is_dir():
+        git = ["git", "-C", ROOT]
+        commit = subprocess.check_output([*git, "rev-parse", "--verify", version], text=True)
+        folder = ROOT / "build/bench-sources" / commit.strip()
+        if not folder.is_dir():
+            archive = subprocess.check_output([*git, "archive", version, "client", "node"])
+            folder.mkdir(parents=True)
+            subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return source_of("") | {"PYTHONPATH": f"{folder}/client:{folder}/node"}
+
+
+@dataclass
+class Fleet:
+    """Workers that were started together."""
+
+    company: Company
+    size: int
+    names: list[str]  # of the processes
+
+    def counts(self) -> Counter[str]:
+        """Totals such as `connected`, `dropped`, `refused`, `started`, `completed` and `lost`."""
+        scratch = self.company.scratch
+        for name in scratch.dead().keys() & self.names:
+            raise RuntimeError(f"{name} exited: {scratch.tail(name)}")
+        return sum((_counts.read(scratch.folder / f"{n}.counts") for n in self.names), Counter())
+
+    async def connected(self, patience_s: float = 180.0) -> Fleet:
+        what = f"{self.size} workers are connected"
+        await until(what, lambda: self.counts()["connected"] == self.size, patience_s)
+        return self
+
+    def cpu_s(self) -> float:
+        return self.company.cpu_s(self.names)
+
+    def freeze(self) -> None:
+        for name in self.names:
+            self.company.scratch.signal(name, signal.SIGSTOP)
+
+    def stop(self) -> None:
+        for name in self.names:
+            self.company.scratch.kill(name)
+
+
+class Company:
+    """The cluster, its teams, and an admin's `client`. `scratch` kills and starts nodes."""
+
+    def __init__(self, cluster: _cluster.Cluster, teams: int, version: str) -> None:
+        self.cluster, self.scratch = cluster, cluster.scratch
+        self.teams, self.version = teams, version
+        self.client = cluster.client(timeout=120)
+        self.admin = credentials.read(self.scratch.credentials)
+        self.frozen = ""  # a node that `status` must not ask
+        self._tokens: list[str] = []
+        self._numbers = itertools.count()
+        for node in self.scratch.node_ids:
+            self.scratch.environment[node] = source_of(version)
+            self.scratch.through[node] = NODE_CORES
+
+    async def onboard(self) -> None:
+        for first in range(0, self.teams, TEAMS_PER_REQUEST):
+            names = [f"t{n}" for n in range(first, min(self.teams, first + TEAMS_PER_REQUEST))]
+            queues = {name: [name, "common"] + ["tick"] * (name == "t0") for name in names}
+            issued = [generate_token(name) for name in names]
+            self._tokens += [each.secret for each in issued]
+            policy = AccessPolicy(
+                [Principal(name, [f"worker:{each}" for each in queues[name]]) for name in names],
+                namespaces=[NamespacePolicy(name, queues=queues[name]) for name in names],
+                tokens=[each.token for each in issued],
+            )
+            await self.client.apply_access(policy)
+
+    def start_workers(
+        self,
+        count: int,
+        *,
+        first_team: int = 0,
+        queue: str = "",
+        slots: int = 8,
+        paced: bool = True,
+        hosts: bool = False,
+        real: bool = False,
+        handler: str = "work",
+        per_s: float = 0.0,
+        endpoints: Sequence[str] = (),
+    ) -> Fleet:
+        """Starts a worker for each team in turn, on the team's own queue unless `queue` is given.
+
+        Args:
+            paced: False for workers of release 0.4.0, which a cluster of that release always gets.
+            hosts: scripted workers join the roster.
+            real: each is a process with the worker library, and offers only `handler`.
+            per_s: how fast scripted workers arrive. Default: as fast as the leader answers.
+        """
+        paced = paced and self.version != RELEASE
+        teams = [(first_team + number) % self.teams for number in range(count)]
+        workers = [(f"w{next(self._numbers)}", queue or f"t{n}", self._tokens[n]) for n in teams]
+        processes = count if real else -(-count // PER_PROCESS)
+        plan = {"slots": slots, "paced": paced, "hosts": hosts, "handler": handler}
+        plan["endpoints"] = list(endpoints or self.admin.endpoints.values())
+        fleet = Fleet(self, count, [name for name, *_ in workers[:processes]])
+        for number, name in enumerate(fleet.names):
+            path, own = self.scratch.folder / f"{name}.plan", workers[number::processes]
+            path.write_text(json.dumps(plan | {"workers": own, "per_s": per_s / processes}))
+            environment = source_of((self.version if paced else RELEASE) if real else "")
+            if real:
+                file = path.with_suffix(".cred")
+                credentials.write(file, replace(self.admin, token=own[0][2]))
+                environment["TOCSIN_CREDENTIALS"] = str(file)
+            self.scratch.environment[name], self.scratch.through[name] = environment, WORKER_CORES
+            module = "bench.fleet._real" if real else "bench.fleet._process"
+            self.scratch.start(name, ["-m", module, str(path)])
+        return fleet
+
+    async def start_tick(self, *, paced: bool = True) -> None:
+        """Starts `t0/tick`, which fires every second, with its own queue and real worker."""
+        self.ticker = self.start_workers(1, queue="tick", real=True, handler="tick", paced=paced)
+        await self.ticker.connected()
+        every = (Every(timedelta(seconds=1)),)
+        job = Job(name="t0/tick", handler="tick", queue="tick", schedules=every)
+        await self.client.create_job(job)
+        await until("the first tick", self.ticks)
+
+    def ticks(self, since_s: float = 0.0) -> list[tuple[float, float]]:
+        """The due time and start time of each tick that started after `since_s` (Unix time)."""
+        path = self.scratch.folder / f"{self.ticker.names[0]}.ticks"
+        rows = map(str.split, path.read_text().split("\n")[:-1] if path.exists() else ())
+        return [(float(due), float(start)) for due, start in rows if float(start) > since_s]
+
+    def longest_gap_s(self, since_s: float) -> float:
+        """The longest time without a tick, from the last one before `since_s` until now."""
+        pairs = itertools.pairwise([*(start for _, start in self.ticks()), time.time()])
+        return round(max(late - early for early, late in pairs if late > since_s), 2)
+
+    async def status(self) -> ClusterStatus:
+        """The leader's status, once there is a leader."""
+        async with asyncio.timeout(_cluster.PATIENCE_S):
+            while True:
+                for node in set(self.scratch.node_ids) - {self.frozen, *self.scratch.dead()}:
+                    with contextlib.suppress(ApiError):
+                        if (status := await self.client.cluster_status(node)).leader_id == node:
+                            return status
+                await asyncio.sleep(0.1)
+
+    def cpu_s(self, names: Iterable[str] = ()) -> float:
+        """CPU seconds of these processes with their children. Default: all nodes."""
+        pids = {name: self.scratch.processes[name].pid for name in names or self.scratch.node_ids}
+        return sum(_cluster.tree_cpu_s(pids).values())
+
+    async def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs the `tocsin` command of the nodes' version as the admin."""
+        return await asyncio.to_thread(
+            subprocess.run,
+            [sys.executable, "-m", "tocsin", *arguments],
+            env=self.scratch.client_environment() | source_of(self.version),
+            cwd=self.scratch.folder,
+            capture_output=True,
+            text=True,
+            timeout=300,
+        )
+
+
+@contextlib.asynccontextmanager
+async def running(
+    teams: int = 2_000, *, version: str = "", settings: str = "", web: bool = False
+) -> AsyncIterator[Company]:
+    """A started company. At the end, its logs are in build/bench-fleet and the rest is gone.
+
+    Args:
+        version: a commit or checkout whose nodes to run.
+        settings: sections to append to the cluster file.
+    """
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+    with tempfile.TemporaryDirectory(prefix="tocsin-bench-", ignore_cleanup_errors=True) as folder:
+        cluster = _cluster.Cluster(Path(folder), 3, settings, secured=True, web=web)
+        company = Company(cluster, teams, version)
+        try:
+            cluster.start()
+            async with company.client:
+                await company.onboard()
+                yield company
+        finally:
+            _stop(company)
+
+
+def _stop(company: Company) -> None:
+    for name in company.scratch.processes:
+        company.scratch.kill(name)
+    (logs := ROOT / "build/bench-fleet").mkdir(parents=True, exist_ok=True)
+    for log in company.scratch.folder.glob("*.log"):
+        (logs / log.name).write_bytes(log.read_bytes())
+
+
+async def until(what: str, condition: Callable[[], object], patience_s: float = 120.0) -> None:
+    async def holds() -> bool:
+        return bool(condition())
+
+    await _cluster.until(what, holds, patience_s=patience_s, every_s=0.1)
