@@ -52,6 +52,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "PauseQueueRequest": ("silent",),
     },
     8: {
+        "CreateJobRequest": ("restored",),
         "MoveRunsRequest": ("current_definition",),
         "TriggerJobRequest": _KEY,
         "TriggerJobLaterRequest": _KEY,

@@ -17,7 +17,7 @@ class GraphNode:
         state: The first of these that one of its matching times has: `failed`, `cancelled`,
             `missed`, `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs),
             `pending`, `out_of_date` (a repair has yet to run it again), `unknown`, `not_due`,
-            `succeeded` or `excluded`. Otherwise `no_run`.
+            `handled` (before a restore), `succeeded` or `excluded`. Otherwise `no_run`.
         from_time, to_time: The earliest and the latest matching time.
         count, succeeded_count: How many times match, and how many of them have succeeded.
         merged_run_count, merged_time_count: How many of their runs cover several times, and how

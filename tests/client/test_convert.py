@@ -30,6 +30,7 @@ BUILT_BY_HAND = {
     *(types.ItemResult, types.JobResult, types.Need, types.RunChanges, types.Trigger),
     types.WideChange,
     types.RunUpdate,
+    types.HandledJob,
 }
 each_type = pytest.mark.parametrize("kind", READ, ids=lambda kind: kind.__name__)
 

@@ -166,6 +166,7 @@ EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
 UpdateRuns, without an edit        | = | = | = | = | = | = | = | =
 CancelKey, another key             | = | = | = | = | = | = | = | =
+SkipHandled | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 DismissFailures                    | = | = | = | = | = | = | = | =
 BeginRepair, of no time            | = | = | = | = | = | = | = | =
 RepairTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
@@ -582,6 +583,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
     "UpdateRuns, without an edit": lambda m: c.UpdateRuns(m.request(), NAME, (FIRST,), last=True),
     "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
+    "SkipHandled": lambda m: c.SkipHandled(m.request(), NAME, *seen(m), plan(m), runs=(FIRST,)),
     "DismissFailures": lambda m: c.DismissFailures(m.request(), NAME, None, None),
     "BeginRepair, of no time": lambda m: c.BeginRepair(
         m.request(), T0, T0, m.state.index, (RerunJob(NAME, m.state.jobs[NAME].uid, b""),)

@@ -12,7 +12,9 @@ from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.rules import checks, hosts, jobs
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import WALKS
+from tocsin_node.leader.paused_restore import pause_commands
 from tocsin_node.planning import planner
+from tocsin_node.planning.handled import Handled
 
 
 def wait(s):
@@ -149,6 +151,22 @@ def restore_backup(s):
     s.apply(c.BeginIncarnation(s.state.incarnation, f"c{s.state.index}", True))
 
 
+def skip_handled(s):
+    """A paused restore, a review, and `cluster resume --skip-until`."""
+    if s.state.schema < c.SkipHandled.schema:
+        return
+    wait(s)
+    s.apply(*pause_commands(s.state, QUEUES))
+    restore_backup(s)
+    if s.rng.random() < 0.7:
+        tick(s)
+    handled = Handled(s.state, s.now_ms - s.pick(0, MINUTE_MS, 3 * MINUTE_MS))
+    for name in sorted(s.state.jobs):
+        for step in filter(None, handled.steps(name)):
+            s.apply(step.command)
+    s.apply(*(c.PauseGate(NO_REQUEST, m.ScopeKind.QUEUE, each, False, "") for each in QUEUES))
+
+
 def grant(s):
     s.apply(*(c.Grant(name, "w", "w") for name in s.some(s.state.waiting, 12)))
     s.grants = [*s.grants, *s.state.leases.items()][-20:]
@@ -220,6 +238,7 @@ ACTIONS = {
     elect: 1,
     upgrade: 0.4,
     restore_backup: 0.5,
+    skip_handled: 0.5,
     grant: 2,
     work: 10,
     fail: 4,

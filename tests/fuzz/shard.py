@@ -10,9 +10,11 @@ from tests.release.mixed_history import JOBS, MINUTE_MS, START_MS, seen
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core.access import ADMIN_NAMESPACE, ROOT, Actor
+from tocsin_node.core.model import PauseCause
 from tocsin_node.core.result import Applied
 from tocsin_node.core.rules import splitting, zones
 from tocsin_node.planning import planner
+from tocsin_node.service.jobs._restored import continued
 
 NAMESPACES = ("default", "other", "third")
 JOB_NAMES = (*(f"j{number}" for number in range(JOBS)), "notify", "digest")
@@ -164,7 +166,11 @@ class Shard(mixed_history.Shard):
         spec = replace(spec, schedules=schedules, calendars=versions)
         calendars = state.calendars_of(spec)
         if (job := state.job(name)) is None:
-            return c.CreateJob(key, name, spec, *planner.first(name, spec, self.now_ms, calendars))
+            new = c.CreateJob(key, name, spec, *planner.first(name, spec, self.now_ms, calendars))
+            if spec.start_paused and state.schema >= c.SkipHandled.schema and state.index % 2:
+                old = c.RestoredJob(self.now_ms - 1_234_567, 2, PauseCause.RESTORE, "restored")
+                return continued(state, new, old)
+            return new
         times = {"anchor_time_ms": job.anchor_time_ms, "mark_time_ms": self.now_ms}
         plan = planner.plan_after(name, spec, calendars=calendars, **times)
         settled = self.settled(job)

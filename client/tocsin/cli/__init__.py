@@ -59,7 +59,10 @@ _COMMANDS = {
     "cluster": ("tocsin.cli.cluster", "Check node health, take backups, transfer leadership."),
     "shard": ("tocsin.cli.shard", "Add shards and move namespaces between them."),
     "doctor": ("tocsin.cli.doctor", "Find common problems and show how to fix them."),
-    "backup": ("tocsin_node.cli.backup", "Check a backup file, or make one from a stopped node."),
+    "backup": (
+        "tocsin_node.cli.backup",
+        "Check a backup, extract one, or bring back deleted jobs.",
+    ),
     "restore": ("tocsin_node.cli.restore", "Restore a cluster's data directories from a backup."),
     "config": ("tocsin_node.cli.config", "Validate and print the cluster configuration."),
     "certs": ("tocsin.cli.certs", "Create and renew TLS certificates for the nodes."),

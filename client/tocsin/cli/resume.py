@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import cache
 from itertools import chain, groupby, islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,15 +14,18 @@ import click
 
 from tocsin._display import with_later
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _output, _plan
+from tocsin.cli import _handled, _output, _plan
+from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.types import PauseCause, Queue, QueueKind, Run
+from tocsin.errors import NotAllowed, NotFound
+from tocsin.types import HandledJob, PauseCause, Queue, QueueKind, Run, RunCause
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
 RUNS_READ_MAX = 10_000
 JOBS_SHOWN = 50
+DEPENDANTS_SHOWN = 20
 
 
 class Period(NamedTuple):
@@ -42,6 +47,8 @@ class Waiting:
     first_due_time: datetime | None = None
     count: int = 0
     interrupted: int = 0  # leased in the backup
+    triggered: int = 0  # that were due before the restore
+    dependants: list[str] = field(default_factory=list)
     periods: list[Period] = field(default_factory=list)
 
     def __str__(self) -> str:
@@ -53,34 +60,53 @@ class Waiting:
 
 @click.command(short_help="Review and end the pause of a restore.")
 @click.option("--dry-run", is_flag=True, help="Show what would run without resuming.")
+@_handled.option
 @_plan.yes_option
 @global_options
 @pass_settings
-def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
+def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None, yes: bool) -> None:
     """Show the runs that wait after tocsin restore --paused, then resume their queues.
 
     The command prints its plan and asks; without a terminal it needs --yes. Queues that were paused
     for another reason stay paused, until their end time if they had one. Repeating the command is
     safe.
 
+    With --skip-until, scheduled times are recorded as skipped and waiting runs are cancelled. They
+    start no `after` job, and they meet `needs`.
+
     \b
     Examples:
       tocsin cluster resume --dry-run
       tocsin cluster resume
+      tocsin cluster resume --skip-until 2026-11-30T14:05Z
     """
     with settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true")
         queues = [each for each in paused if each.paused_by is PauseCause.RESTORE]
-        waiting, complete = _waiting(client, queues) if queues else ([], True)
+        until = skip_until if queues else None
+        skipped = _handled.skip(client, until, dry_run=True) if until else []
+        waiting, complete = _waiting(client, queues, skipped) if queues else ([], True)
+        is_text = settings.output not in ("json", "yaml")
+        _add_dependants(client, waiting[:JOBS_SHOWN] if is_text else waiting)
         steps = list(_steps(queues, waiting, complete=complete))
-        warnings = list(_warnings(queues))
+        warnings = list(_warnings(queues, waiting, until))
+        if until:
+            steps[:0] = _handled.steps(skipped, until)
+        elif queues:
+            warnings += _handled.missed_warnings(client)
+        elif skip_until:
+            _output.note("warning: nothing is skipped, because --skip-until needs a paused restore")
         lines = steps
         if dry_run:
             for text in warnings:
                 _output.note(f"warning: {text}")
         else:
             _plan.review(steps, yes=yes, warnings=warnings, required=True)
-            lines = [_end_pause(client, queue) for queue in queues]
+            lines = []
+            if until:
+                skipped = _handled.skip(client, until, dry_run=False)
+                lines.append(f"skipped {_handled.total(skipped)}")
+            lines += [_end_pause(client, queue) for queue in queues]
     text = "\n".join(map(_output.safe, lines)) or "no queue is paused by a restore"
     _output.show_object(
         settings,
@@ -88,6 +114,7 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
             "queues": [each.name for each in queues],
             "jobs": list(map(_json, waiting)),
             "complete": complete,
+            **({"skipped": list(map(as_json, skipped))} if skip_until else {}),
         },
         name=" ".join(each.name for each in queues),
         text=lambda: click.echo(text),
@@ -111,7 +138,9 @@ def _end_pause(client: Client, queue: Queue) -> str:
     return f"resumed queue {queue.name}"
 
 
-def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bool]:
+def _waiting(
+    client: Client, queues: Sequence[Queue], skipped: Sequence[HandledJob]
+) -> tuple[list[Waiting], bool]:
     """The jobs with waiting runs, and whether every run was read."""
     names = {each.name for each in queues}
     restored = client.cluster_status().restored
@@ -122,7 +151,7 @@ def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bo
     )
     found: dict[tuple[str, str], Waiting] = {}
     seen: set[str] = set()  # A run can become pending between the two lists.
-    for run in islice(runs, RUNS_READ_MAX):
+    for run in _handled.remaining(islice(runs, RUNS_READ_MAX), skipped):
         if run.queue in names and run.name not in seen:
             seen.add(run.name)
             job = run.name.rpartition("/")[0]
@@ -130,11 +159,22 @@ def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bo
             own.count += 1
             own.interrupted += run.name in in_flight
             own.first_due_time = min(filter(None, (own.first_due_time, run.due_time)), default=None)
+            if run.cause is RunCause.TRIGGER and run.due_time and restore_time:
+                own.triggered += run.due_time <= restore_time
             if (first := run.covers_from_time) and (last := run.covers_to_time):
                 is_new = restore_time is not None and first > restore_time
                 own.periods.append(Period(first, last, run.covers_count, run.name, is_new))
     ordered = sorted(found.values(), key=lambda each: (-each.interrupted, each.job))
     return ordered, next(runs, None) is None
+
+
+def _add_dependants(client: Client, waiting: Sequence[Waiting]) -> None:
+    """Finds the jobs that each job's runs can start through `after`, directly or not."""
+    below = cache(client.dependants_of)
+    for each in waiting:
+        for name in chain([each.job], islice(each.dependants, DEPENDANTS_SHOWN)):
+            with suppress(NotFound, NotAllowed):
+                each.dependants += [one for one in below(name) if one not in each.dependants]
 
 
 def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool) -> Iterator[str]:
@@ -146,6 +186,11 @@ def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: boo
     for each in waiting[:JOBS_SHOWN]:
         yield str(each)
         yield from _period_lines(each.periods)
+        if each.triggered:
+            yield f"  triggered: {each.triggered}, may have run before the restore"
+        if each.dependants:
+            more = " and more" * (len(each.dependants) > DEPENDANTS_SHOWN)
+            yield f"  can start: {', '.join(each.dependants[:DEPENDANTS_SHOWN])}{more}"
     if len(waiting) > JOBS_SHOWN or not complete:
         yield "and more: tocsin run list --state pending --limit 0"
 
@@ -167,9 +212,20 @@ def _period_lines(periods: Sequence[Period]) -> Iterator[str]:
         yield f"  {span}: {runs}{covering}, {side}"
 
 
-def _warnings(queues: Sequence[Queue]) -> Iterator[str]:
-    if any(each.waiting_run_count for each in queues):
-        yield "these runs may already have run after the backup; tocsin run cancel drops them"
+def _warnings(
+    queues: Sequence[Queue], waiting: Sequence[Waiting], until: datetime | None
+) -> Iterator[str]:
+    if not until and any(each.waiting_run_count for each in queues):
+        yield "these runs may already have run after the backup; --skip-until TIME skips them"
+        if any(each.dependants for each in waiting):
+            yield "tocsin run cancel also drops a run, but starts the jobs with `after: JOB:any`"
+    if until and (
+        kept := [one.job for one in waiting if any(p.first <= until for p in one.periods)]
+    ):
+        yield (
+            f"some earlier times of {', '.join(kept[:JOBS_SHOWN])} still run: they were paused, "
+            "were not yet due, are part of a backfill or retry, or share a run with later times"
+        )
     if idle := [each.name for each in queues if each.waiting_run_count and not each.worker_count]:
         yield f"no worker takes runs from {', '.join(idle)}; see tocsin token list --suspended"
 
@@ -181,6 +237,8 @@ def _json(waiting: Waiting) -> dict[str, Any]:
         "queue": waiting.queue,
         "waitingRunCount": waiting.count,
         "interruptedRunCount": waiting.interrupted,
+        "dueTriggeredRunCount": waiting.triggered,
+        "dependants": waiting.dependants,
         "firstDueTime": due and _json_time(due),
         "periods": [
             {

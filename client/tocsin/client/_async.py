@@ -21,6 +21,7 @@ from tocsin.client._jobs import JobCalls
 from tocsin.client._keys import KeyCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
+from tocsin.client._recovery import RecoveryCalls
 from tocsin.client._repairs import RepairCalls
 from tocsin.client._runs import RunCalls
 from tocsin.client._shards import ShardCalls
@@ -37,6 +38,7 @@ Endpoints = str | Path | Sequence[str] | None
 class AsyncClient(
     JobCalls,
     RepairCalls,
+    RecoveryCalls,
     RunCalls,
     KeyCalls,
     LogCalls,

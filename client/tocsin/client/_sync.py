@@ -234,6 +234,8 @@ class Client:
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
     update_runs = _blocking(AsyncClient.update_runs)
+    restore_job = _blocking(AsyncClient.restore_job)
+    skip_handled = _blocking(AsyncClient.skip_handled)
     dismiss_failures = _blocking(AsyncClient.dismiss_failures)
     get_demand = _blocking(AsyncClient.get_demand)
 

@@ -43,6 +43,7 @@ from tocsin.types._runs import (
     RunChanges,
     ExportPage,
 )
+from tocsin.types._recovery import HandledJob
 from tocsin.types._repairs import JobRepair, Repair, RepairProblem
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
 from tocsin.types._queues import RateLimit, Queue
@@ -81,6 +82,7 @@ __all__ = [
     "ExportPage",
     "Fence",
     "Fire",
+    "HandledJob",
     "Host",
     "Incident",
     "ItemResult",

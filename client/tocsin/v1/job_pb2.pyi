@@ -1578,6 +1578,7 @@ class CreateJobRequest(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
@@ -1588,20 +1589,65 @@ class CreateJobRequest(_message.Message):
     def job(self) -> Global___Job:
         """Required. The job to create."""
 
+    @_builtins.property
+    def restored(self) -> Global___RestoredJob:
+        """Continue a deleted job. It is created paused with a hold, its past `at` times do not run, and its
+        upstream jobs need not exist. Needs command schema 8. Default: a new job.
+        """
+
     def __init__(
         self,
         *,
         job: Global___Job | None = ...,
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
+        restored: Global___RestoredJob | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "restored", b"restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "request_id", b"request_id", "restored", b"restored", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CreateJobRequest: _TypeAlias = CreateJobRequest  # noqa: Y015
+
+@_typing.final
+class RestoredJob(_message.Message):
+    """What a job keeps from before its deletion."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ANCHOR_TIME_FIELD_NUMBER: _builtins.int
+    OCCURRENCE_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    PAUSED_BY_FIELD_NUMBER: _builtins.int
+    PAUSE_NOTE_FIELD_NUMBER: _builtins.int
+    occurrence_run_count: _builtins.int
+    """The occurrences that have counted toward `max_runs`, 0 to 2^53. Default: 0."""
+    paused_by: _queue_pb2.PauseCause.ValueType
+    """The cause of its pause. Default: RESTORE."""
+    pause_note: _builtins.str
+    """The note of its pause, cut to 256 characters. Default: `restored from a backup`."""
+    @_builtins.property
+    def anchor_time(self) -> _timestamp_pb2.Timestamp:
+        """Required. When it was first created, from which its intervals count. Not in the future. The
+        results of its times since then are unknown.
+        """
+
+    def __init__(
+        self,
+        *,
+        anchor_time: _timestamp_pb2.Timestamp | None = ...,
+        occurrence_run_count: _builtins.int = ...,
+        paused_by: _queue_pb2.PauseCause.ValueType = ...,
+        pause_note: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time", "occurrence_run_count", b"occurrence_run_count", "pause_note", b"pause_note", "paused_by", b"paused_by"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoredJob: _TypeAlias = RestoredJob  # noqa: Y015
 
 @_typing.final
 class CreateJobResponse(_message.Message):
@@ -2550,7 +2596,9 @@ class OccurrenceRange(_message.Message):
     run: _builtins.str
     """The covering run, for COALESCED."""
     reason: _builtins.str
-    """For SKIPPED and MISSED: `overlap`, `pause`, `deadline`, `max_runs`, `excluded` or `misfire`."""
+    """For SKIPPED and MISSED: `overlap`, `pause`, `deadline`, `max_runs`, `excluded`, `misfire` or
+    `handled` (see SkipHandled).
+    """
     job_version: _builtins.int
     """The version of the job that scheduled these times."""
     log_index: _builtins.int
@@ -4042,3 +4090,137 @@ class DismissFailuresResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DismissFailuresResponse: _TypeAlias = DismissFailuresResponse  # noqa: Y015
+
+@_typing.final
+class SkipHandledRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    UNTIL_TIME_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """Required. A namespace."""
+    validate_only: _builtins.bool
+    """List the work without changing anything. Default: false."""
+    page_token: _builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    request_id: _builtins.str
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. With any ID, a repeated request skips and
+    lists only the work that is left.
+    """
+    @_builtins.property
+    def until_time(self) -> _timestamp_pb2.Timestamp:
+        """Work that was due up to this time is skipped. Not after the restore. Required unless
+        `validate_only` is set, where it defaults to the time of the restore.
+        """
+
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        until_time: _timestamp_pb2.Timestamp | None = ...,
+        validate_only: _builtins.bool = ...,
+        page_token: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["until_time", b"until_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_token", b"page_token", "parent", b"parent", "request_id", b"request_id", "until_time", b"until_time", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SkipHandledRequest: _TypeAlias = SkipHandledRequest  # noqa: Y015
+
+@_typing.final
+class SkipHandledResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOBS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """Send as `page_token` to continue. Empty on the last page."""
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandledJob]:
+        """The jobs with such work. Unless `validate_only` is set, a job can be listed in several parts."""
+
+    def __init__(
+        self,
+        *,
+        jobs: _abc.Iterable[Global___HandledJob] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SkipHandledResponse: _TypeAlias = SkipHandledResponse  # noqa: Y015
+
+@_typing.final
+class HandledJob(_message.Message):
+    """The work of one job that SkipHandled skips. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    TIME_COUNT_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    MISSED_COUNT_FIELD_NUMBER: _builtins.int
+    RUN_COUNT_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    SHORTENED_RUN_FIELD_NUMBER: _builtins.int
+    REMAINING_FROM_TIME_FIELD_NUMBER: _builtins.int
+    REMAINING_COUNT_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    time_count: _builtins.int
+    """The number of nominal times. Exact up to 1,000, and a lower bound above that."""
+    missed_count: _builtins.int
+    """How many of them the job's policies have missed or skipped since the restore."""
+    run_count: _builtins.int
+    """The number of waiting runs that are cancelled, without their children."""
+    shortened_run: _builtins.str
+    """A run that also covers later times, and keeps only those. Empty if there is none."""
+    remaining_count: _builtins.int
+    """How many it keeps."""
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The first of them."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last of them."""
+
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the first 1,000."""
+
+    @_builtins.property
+    def remaining_from_time(self) -> _timestamp_pb2.Timestamp:
+        """The first time that it keeps."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        time_count: _builtins.int = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        missed_count: _builtins.int = ...,
+        run_count: _builtins.int = ...,
+        runs: _abc.Iterable[_builtins.str] | None = ...,
+        shortened_run: _builtins.str = ...,
+        remaining_from_time: _timestamp_pb2.Timestamp | None = ...,
+        remaining_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "remaining_from_time", b"remaining_from_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "job", b"job", "missed_count", b"missed_count", "remaining_count", b"remaining_count", "remaining_from_time", b"remaining_from_time", "run_count", b"run_count", "runs", b"runs", "shortened_run", b"shortened_run", "time_count", b"time_count", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HandledJob: _TypeAlias = HandledJob  # noqa: Y015

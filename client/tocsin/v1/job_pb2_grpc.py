@@ -161,6 +161,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.FromString,
                 _registered_method=True)
+        self.SkipHandled = channel.unary_unary(
+                '/tocsin.v1.JobService/SkipHandled',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.SkipHandledRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.SkipHandledResponse.FromString,
+                _registered_method=True)
 
 
 class JobServiceServicer(object):
@@ -362,6 +367,14 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SkipHandled(self, request, context):
+        """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
+        dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_JobServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -489,6 +502,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.DismissFailures,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.SerializeToString,
+            ),
+            'SkipHandled': grpc.unary_unary_rpc_method_handler(
+                    servicer.SkipHandled,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.SkipHandledRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.SkipHandledResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1168,6 +1186,33 @@ class JobService(object):
             '/tocsin.v1.JobService/DismissFailures',
             tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.DismissFailuresResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SkipHandled(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/SkipHandled',
+            tocsin_dot_v1_dot_job__pb2.SkipHandledRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.SkipHandledResponse.FromString,
             options,
             channel_credentials,
             insecure,

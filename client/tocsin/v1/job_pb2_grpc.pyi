@@ -119,6 +119,10 @@ class JobServiceStub:
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
     do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
     """
+    SkipHandled: _grpc.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]
+    """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
+    dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+    """
 
 @_typing.type_check_only
 class JobServiceAsyncStub(JobServiceStub):
@@ -210,6 +214,10 @@ class JobServiceAsyncStub(JobServiceStub):
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
     do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
+    """
+    SkipHandled: _aio.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]  # type: ignore[assignment]
+    """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
+    dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
     """
 
 class JobServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -449,6 +457,16 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.DismissFailuresResponse, _abc.Awaitable[_job_pb2.DismissFailuresResponse]]:
         """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
         do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
+        """
+
+    @_abc_1.abstractmethod
+    def SkipHandled(
+        self,
+        request: _job_pb2.SkipHandledRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.SkipHandledResponse, _abc.Awaitable[_job_pb2.SkipHandledResponse]]:
+        """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
+        dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
         """
 
 def add_JobServiceServicer_to_server(servicer: JobServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

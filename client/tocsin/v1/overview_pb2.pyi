@@ -835,7 +835,7 @@ class GraphNode(_message.Message):
     """The first of these that one of its matching times has: `failed`, `cancelled`, `missed`,
     `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs), `pending`, `out_of_date`
     (it succeeded, but a repair has yet to run it on repaired input), `unknown`, `not_due`,
-    `succeeded` or `excluded`. Otherwise `no_run`.
+    `handled` (before a restore), `succeeded` or `excluded`. Otherwise `no_run`.
     """
     count: _builtins.int
     """How many times match. At most 2,000 are examined for a job, and 50,000 for the graph."""

@@ -1,4 +1,4 @@
-"""`tocsin backup`: offline work on backup files, done by `tocsin_node.recovery.backups`."""
+"""`tocsin backup`: work on backup files, done by `tocsin_node.recovery.backups`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import click
 from tocsin.cli import _output
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, output_option, pass_settings
+from tocsin_node.cli.restore_jobs import restore_jobs
 from tocsin_node.recovery import backups
 from tocsin_node.shards.backup import files
 from tocsin_node.shards.backup.survey import PartSummary
@@ -23,7 +24,7 @@ _T = TypeVar("_T")
 
 @click.group()
 def backup() -> None:
-    """Check a backup file, or make one from a stopped node.
+    """Check a backup, extract one, or bring back deleted jobs.
 
     To back up a running cluster, use tocsin cluster backup.
 
@@ -32,6 +33,9 @@ def backup() -> None:
       tocsin backup check monday.tocsin
       tocsin backup extract data/n1 from-n1.tocsin
     """
+
+
+backup.add_command(restore_jobs)
 
 
 @backup.command(short_help="Check that a backup file can be restored.")

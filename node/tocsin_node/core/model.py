@@ -735,6 +735,7 @@ class RunProgress(Record, frozen=True):
     # Since when the run's `needs_timeout` is stopped, or 0; and the length of its earlier stops.
     timeout_stop_time_ms: Annotated[int, Since(8)] = 0
     timeout_stopped_ms: Annotated[int, Since(8)] = 0
+    is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see rules/handled.py
 
 
 class Run(Record, frozen=True):

@@ -33,7 +33,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.rules.children import summary
 from tocsin_node.core.rules.sharding import halts
-from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -52,6 +52,7 @@ _SKIP_WORDS = {
     "overlap": "skipped: another run of the job was active, and its overlap policy is to skip",
     "deadline": "skipped: its start deadline passed before a worker had a free slot",
     "pause": "skipped: the job was paused, and was then changed or resumed with --skip",
+    HANDLED: "skipped: it was handled before a restore, according to cluster resume --skip-until",
     EXCLUDED: "skipped: a calendar of the job excludes it",
 }
 _ATTEMPT_WORDS = {

@@ -31,7 +31,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import reruns
-from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
@@ -340,7 +340,7 @@ class _Upstream:
         if kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
             if time_ms <= self._state.retention.of(self._job.name).unknown_ms:
                 return Why.UNKNOWN
-            return None if need.ignore_skipped else Why.SKIPPED
+            return None if need.ignore_skipped or kept.reason == HANDLED else Why.SKIPPED
         result = self._reader.at(time_ms)
         if result is None:
             return Why.UNKNOWN

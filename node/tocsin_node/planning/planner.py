@@ -331,6 +331,24 @@ def resume(
     )
 
 
+def due_until_ms(job: Job, time_ms: int, calendars: Calendars) -> int:
+    """The instant up to which a job's nominal times were due at `time_ms`."""
+    if job.template.exclusions:
+        return _filtered_timetable(job, calendars).due_until_ms(job.anchor_time_ms, time_ms)
+    return time_ms - _offset_ms(job)
+
+
+def skip(job: Job, time_ms: int, until_ms: int, reason: str, calendars: Calendars) -> Answer:
+    """Skips the times up to `until_ms`, as many as fit into an entry. All were due at `time_ms`."""
+    job = replace(job, template=replace(job.template, misfire=Misfire.SKIP, misfire_grace_ms=0))
+    decisions, plan, _ = _settle(job, time_ms + 1, calendars, 0, until_ms=until_ms)
+    skipped = (
+        replace(each, behind_outcome=Outcome.SKIPPED, behind_reason=each.behind_reason or reason)
+        for each in decisions
+    )
+    return tuple(skipped), plan
+
+
 def plan_after(
     name: str,
     spec: JobSpec,

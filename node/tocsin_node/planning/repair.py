@@ -38,9 +38,10 @@ AFTER_TIMES_MAX = 2_000  # new runs of `after` jobs, which one log entry creates
 _COUNTED_AS = {
     **{state: state for state in ("failed", "cancelled", "succeeded", "unknown", "paused")},
     **dict.fromkeys(("skipped", "missed"), "skipped"),
+    "handled": "succeeded",
 }
 _UNSUCCESSFUL = ("failed", "cancelled", "skipped")
-_ENDED = ("succeeded", "failed", "cancelled")
+_ENDED = ("succeeded", "handled", "failed", "cancelled")
 TO_RUN = (*_UNSUCCESSFUL, "rerun", "restarted")
 
 
@@ -234,7 +235,8 @@ class Survey:
         awaited = self._awaited_failures(job, first_ms, last_ms)
         abandoned = stale_times(self.state, job, first_ms, last_ms)
         for shown in states.times(first_ms, last_ms):
-            each = awaited.get(shown.time_ms, shown) if shown.state == "succeeded" else shown
+            is_done = shown.state in ("succeeded", "handled")
+            each = awaited.get(shown.time_ms, shown) if is_done else shown
             self._examined += 1
             if self._examined > TIMES_MAX:
                 raise TooLarge(f"more than {TIMES_MAX} times to examine; repair a shorter period")

@@ -25,7 +25,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.store import out_of_date
 from tocsin_node.core.store.after_results import upstream_job
-from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader, is_forgotten, nominal_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import after_states, windows
@@ -98,7 +98,7 @@ class JobStates:
         changed = {}
         for count, time_ms in enumerate(stale):
             for each in self._own.times(time_ms, time_ms):
-                if each.state == "succeeded":
+                if each.state in ("succeeded", HANDLED):
                     run = self.stored_run(each)
                     changed[time_ms] = each._replace(state="out_of_date", run=run)
             if count % TIMES_PER_STEP == 0:
@@ -309,7 +309,7 @@ class JobStates:
 
 
 def _idle(kept: Range) -> str:
-    return "excluded" if kept.reason == EXCLUDED else kept.outcome.name.lower()
+    return kept.reason if kept.reason in (EXCLUDED, HANDLED) else kept.outcome.name.lower()
 
 
 def _covers(ranges: Iterable[Range]) -> dict[str, int]:

@@ -27,6 +27,7 @@ ORDER = (
     "out_of_date",
     "unknown",
     "not_due",
+    "handled",
     "succeeded",
     "excluded",
 )
@@ -80,6 +81,8 @@ class _Part(NamedTuple):
 
 def word(run: Run) -> str:
     """A run's state as one of `ORDER`."""
+    if run.stage.is_handled:
+        return "handled"
     is_waiting = run.state is RunState.PENDING and run.awaits_needs
     return "waiting" if is_waiting else run.state.name.lower()
 

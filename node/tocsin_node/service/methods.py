@@ -147,6 +147,7 @@ _ROWS = (
     ),
     Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/DismissFailures", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/SkipHandled", Effect.WRITE, Route.LEADER, p.ADMIN, subject=p.of_parent),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
     Method(
         "RunService/ListRuns",

@@ -805,9 +805,9 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it again",
         Reason.RUN_ERASED: f"the input of run {name} was erased after limits.run_retention; "
         "trigger the job instead",
-        Reason.RUN_LAPSED: f"run {name} missed its start deadline, and its occurrence is "
-        "recorded as "
-        "skipped; backfill that time instead",
+        Reason.RUN_LAPSED: f"run {name} missed its start deadline or was handled before a "
+        "restore, so its occurrence is recorded as skipped; backfill that time instead, with "
+        "--again if it was handled",
         Reason.RUN_IS_CHILD: f"run {name} is a child; retry {name.partition('@')[0]}, which "
         "repeats only the children that did not succeed",
         Reason.PARTS_CHANGED: f"run {name} has other parts or hosts than its job has now; retry "

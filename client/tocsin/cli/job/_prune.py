@@ -7,6 +7,7 @@ again resumes it.
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -91,7 +92,21 @@ def plan(
     return list(obsolete.values())
 
 
-def confirm(obsolete: Sequence[Job], results: Sequence[JobResult], *, yes: bool) -> None:
+def scope_warnings(documents: Sequence[Document], obsolete: Sequence[Job]) -> Iterator[str]:
+    """Warns of each namespace that loses jobs although the files define none in it."""
+    defined = {each.name.partition("/")[0] for each in documents}
+    for namespace, count in Counter(job.name.partition("/")[0] for job in obsolete).items():
+        if namespace not in defined:
+            yield (
+                f"the files define no job in namespace {namespace}, so --prune removes {count:,} "
+                "of its jobs; if these are the wrong files, only a backup can undo that: "
+                f"tocsin backup restore-jobs FILE --namespace {namespace}"
+            )
+
+
+def confirm(
+    obsolete: Sequence[Job], results: Sequence[JobResult], warnings: Iterable[str], *, yes: bool
+) -> None:
     """Prints the plan, and ends the command unless the user accepts it."""
     steps = [
         f"{'create' if result.created else 'update'} {result.name}"
@@ -99,7 +114,10 @@ def confirm(obsolete: Sequence[Job], results: Sequence[JobResult], *, yes: bool)
         if result.created or result.changed
     ]
     _plan.review(
-        [*steps, *(f"delete {job.name}{caveat(job)}" for job in obsolete)], yes=yes, required=True
+        [*steps, *(f"delete {job.name}{caveat(job)}" for job in obsolete)],
+        yes=yes,
+        warnings=warnings,
+        required=True,
     )
 
 

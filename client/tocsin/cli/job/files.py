@@ -149,9 +149,11 @@ def apply(
         replaced = _replaced_by_imports(client, edits) + _owned_by_code(client, edits)
         replaced += _cron_job_conflicts(client, documents, obsolete)
         tried_only = dry_run or not valid
+        emptied = list(_prune.scope_warnings(documents, obsolete))
+        replaced += [f"warning: {text}" for text in emptied if dry_run]
         if not tried_only:
             if obsolete:
-                _prune.confirm(obsolete, results, yes=yes)
+                _prune.confirm(obsolete, results, emptied, yes=yes)
             advance = Progress("stored", len(documents)).advance
             results = store_all(client, documents, advance, keep_paused_times=keep_paused_times)
         if all(result.ok for result in results):
@@ -258,6 +260,7 @@ def diff(
             changes.append(Change(job.name, False, {}, {}, ((), ())))
             lines.append(f"- {job.name}{_prune.caveat(job)}")
         conflicts = _cron_job_conflicts(client, read.good, obsolete)
+        conflicts += [f"warning: {text}" for text in _prune.scope_warnings(read.good, obsolete)]
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
         for warning in _replaced_by_imports(client, edits) + conflicts:
             _output.note(warning)

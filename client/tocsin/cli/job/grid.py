@@ -33,6 +33,7 @@ _STATES = {
     "leased": (">", "running", "blue"),
     "pending": ("~", "pending", None),
     "out_of_date": ("O", "out of date", "yellow"),
+    "handled": ("H", "handled before a restore", None),
     "not_due": ("_", "not due", None),
     "unknown": ("?", "unknown", None),
     "excluded": ("-", "excluded", None),

@@ -68,8 +68,10 @@ from tocsin_node.core.command.jobs import (
     PauseJob,
     RaiseAlert,
     RaiseOverdue,
+    RestoredJob,
     ResumeJob,
     SettleJob,
+    SkipHandled,
     TriggerJob,
     UpdateJob,
     definition_schema,
@@ -157,6 +159,7 @@ AnyCommand = (
     | RescheduleRun
     | CancelKey
     | DismissFailures
+    | SkipHandled
     | AdvanceParent
     | EndChildren
     | JoinHost

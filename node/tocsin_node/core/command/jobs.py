@@ -11,7 +11,18 @@ from tocsin_node.core.model import (
     RELEASED_EVENTS,
     JobSpec,
     PauseCause,
+    Range,
+    Record,
 )
+
+
+class RestoredJob(Record, frozen=True):
+    """What a job that returns from a backup keeps, apart from its definition."""
+
+    anchor_time_ms: int
+    run_count: int
+    cause: PauseCause
+    note: str
 
 
 class CreateJob(Command, frozen=True, tag=2):
@@ -22,6 +33,7 @@ class CreateJob(Command, frozen=True, tag=2):
     spec: JobSpec
     decisions: tuple[Decision, ...]
     plan: Plan
+    restored: Annotated[RestoredJob | None, Since(8)] = None
 
     @property
     def schema(self) -> int:  # type: ignore[override]
@@ -109,6 +121,25 @@ class CancelKey(Command, frozen=True, tag=211):
     name: str
     key: str
     reason: str
+
+
+class SkipHandled(Command, frozen=True, tag=233):
+    """Skips some of the work of a job that was done before a restore; see rules/handled.py."""
+
+    schema: ClassVar[int] = 8
+
+    request: RequestKey
+    name: str
+    uid: int
+    version: int
+    mark_time_ms: int
+    plan: Plan
+    # Ledger ranges, each with the parts that replace it. A part with index 0 gets this entry's.
+    ranges: tuple[tuple[Range, tuple[Range, ...]], ...] = ()
+    runs: tuple[str, ...] = ()  # to cancel
+    shortened: tuple[tuple[str, int, int], ...] = ()  # runs, with their new first time and count
+    decisions: tuple[Decision, ...] = ()  # for times after the mark; they create no run
+    added_count: int = 0  # the times that have not yet counted toward `max_runs`
 
 
 class Fire(Command, frozen=True, tag=8):

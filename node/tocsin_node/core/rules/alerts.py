@@ -40,6 +40,15 @@ def replanned(job: Job, *, now_ms: int) -> Job:
     return replace(job, watch=replace(job.watch, from_ms=now_ms, is_done=False))
 
 
+def done_if_ended(state: State, job: Job) -> Job:
+    """Ends the deadline of a job whose final run took place outside this cluster's history."""
+    if job.watch is None or not _expects_no_run(state, job):
+        return job
+    return replace(
+        job, watch=AlertState(job.watch.from_ms, job.watch.last_success_ms, is_done=True)
+    )
+
+
 def set_back(state: State, run: Run) -> None:
     """Restarts the job's success deadline if the run succeeded."""
     job = state.job(run.job)

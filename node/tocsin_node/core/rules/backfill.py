@@ -37,7 +37,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, capacity, checks, needs, reruns, runs
 from tocsin_node.core.store.history import divide_range
-from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
 from tocsin_node.core.store.state import State
 
@@ -110,9 +110,9 @@ def wait_note(state: State, name: str) -> str:
 
 
 def may_run(kept: Range) -> bool:
-    """Whether a ledger range can be backfilled: it was missed, or skipped but not by a calendar."""
+    """Whether a ledger range can be backfilled: it never ran, and no calendar excludes it."""
     return kept.outcome is Outcome.MISSED or (
-        kept.outcome is Outcome.SKIPPED and kept.reason != EXCLUDED
+        kept.outcome is Outcome.SKIPPED and kept.reason not in (EXCLUDED, HANDLED)
     )
 
 

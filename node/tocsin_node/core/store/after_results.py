@@ -46,6 +46,8 @@ def run_ended(state: State, run: Run, period: Period) -> None:
     """Stores a run's result. A run that was cancelled before it started replaces no other."""
     if state.schema < schemas.AFTER_RESULTS or (job := state.job(run.job)) is None:
         return
+    if run.stage.is_handled:
+        return  # Its result was lost with the cluster that ran it.
     kept, time_ms = of(state, run.job, upstream_job(run)), period.nominal_time_ms
     old = kept.at(time_ms)
     if run.state is RunState.CANCELLED and not run.last_token and (old or time_ms <= kept.floor_ms):

@@ -43,7 +43,14 @@ def record_range(
 ) -> None:
     """Appends to a job's ledger, and drops the ranges that are too old or too many."""
     ledger = _own_ledger(state, job)
-    ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
+    # A time that is dropped after a restore may have run, unlike one that was dropped before it.
+    apart = (
+        state.restored is not None
+        and bool(reason)
+        and ledger.index < state.restored.index
+        and state.schema >= schemas.SPLITS_AT_RESTORE
+    )
+    ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version), apart=apart)
     if not ledger.older:
         return  # the newest range is always kept
     oldest_ms = state.time_ms - state.limits.ledger_window_ms

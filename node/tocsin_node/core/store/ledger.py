@@ -15,6 +15,7 @@ import msgspec
 from tocsin_node.core.model import Outcome, Range, Span
 
 EXCLUDED = "excluded"  # the reason of a time that a calendar excludes
+HANDLED = "handled"  # the reason of a time that was done before a restore; see rules/handled.py
 RANGES_MAX = 1_000  # per job; about 300 bytes each
 # `Ledger.epoch` has this value if several jobs may share the ledger. Copy such a ledger before
 # writing to it.
@@ -88,9 +89,11 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
             return False
         return not self.count or (self.outcome, self.run, self.reason, self.version) == what
 
-    def add(self, from_ms: int, to_ms: int, count: int, index: int, what: What) -> None:
-        """Appends a range, or extends the newest one if it has the same outcome."""
-        if self.count and (self.outcome, self.run, self.reason, self.version) == what:
+    def add(
+        self, from_ms: int, to_ms: int, count: int, index: int, what: What, *, apart: bool = False
+    ) -> None:
+        """Appends a range. Unless `apart`, it extends the newest one if the outcome is the same."""
+        if self.count and not apart and (self.outcome, self.run, self.reason, self.version) == what:
             self.to_ms = to_ms
             self.count += count
             self.index = index

@@ -16,6 +16,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._backfills import Backfills
+from tocsin_node.service.jobs._handled import HandledWork
 from tocsin_node.service.jobs._keys import Keys
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
@@ -73,6 +74,7 @@ class JobService:
         self.BackfillJob = backfills.BackfillJob
         self.GetBackfill = backfills.GetBackfill
         self.CancelBackfill = backfills.CancelBackfill
+        self.SkipHandled = HandledWork(replica, reads.names).SkipHandled
         self.RepairJob = Repairs(replica, slices).RepairJob
 
         self.triggers = triggers = Triggers(replica, queue, proposer)

@@ -36,7 +36,7 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.jobs import _apply, _paused_edits, _pauses
+from tocsin_node.service.jobs import _apply, _paused_edits, _pauses, _restored
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.jobs.review import Review, read_related
@@ -73,8 +73,12 @@ class JobWrites(ServiceBase):
         faults = Violations()
         name = admission.job_name(request.job.name, "job.name", faults)
         spec = admission.job_spec(request.job, faults, self._replica.config)
-        key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
+        restored = _restored.read(request, self._replica.clock.now_ms(), faults)
+        body = (name, spec, restored) if restored else (name, spec)
+        key = self._key(context, "CreateJob", request.request_id, faults, *body)
         faults.refuse_if_any()
+        if restored:
+            self._require_schema(schemas.RESTORED_JOBS)
         self._require_permission(context, name, spec)
         warnings = self._review({}, context).warnings(name, request.job, spec)
 
@@ -82,10 +86,13 @@ class JobWrites(ServiceBase):
             if self._repeated(key) is None:
                 if self._replica.state.job(name) is not None:
                     raise _job_exists(name)
-                self._validate(name, spec, None)
+                self._validate(name, spec, spec if restored else None)
                 if request.validate_only:
                     return Known(_convert.definition(name, spec))
-            return self._create(key, name, spec)
+            command = self._create(key, name, spec)
+            return (
+                _restored.continued(self._replica.state, command, restored) if restored else command
+            )
 
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())

@@ -1,0 +1,93 @@
+"""`--skip-until` of `tocsin cluster resume`: the work that was handled before a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin._specs.relative_times import parse_time, resolve_time
+from tocsin._specs.times import shown_instant
+from tocsin._transport import partial
+from tocsin.cli._values import Parsed
+from tocsin.errors import ApiError
+from tocsin.types import HandledJob, QueueKind, Run
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+JOBS_SHOWN = 50
+MISSED_SHOWN = 5
+
+
+def _past_time(text: str) -> datetime:
+    return resolve_time(parse_time(text), None, option="--skip-until", backwards=True)
+
+
+option = click.option(
+    "--skip-until",
+    type=Parsed("TIME", _past_time),
+    metavar="TIME",
+    help="Skip the work that was due until then, because the lost cluster handled it: 14:05 in "
+    "this machine's zone, or 2026-11-30T14:05Z. It must be before the restore.",
+)
+
+
+def skip(client: Client, until: datetime | None, *, dry_run: bool) -> list[HandledJob]:
+    with partial.collecting(None):
+        namespaces = [each.name for each in client.list_queues(QueueKind.NAMESPACE)]
+    return [
+        job
+        for name in namespaces
+        for job in client.skip_handled(name, until, validate_only=dry_run)
+    ]
+
+
+def remaining(runs: Iterator[Run], skipped: Sequence[HandledJob]) -> Iterator[Run]:
+    """The waiting runs as they will be after the skip."""
+    gone = {name for each in skipped for name in each.runs}
+    shortened = {each.shortened_run: each for each in skipped}
+    for run in runs:
+        name = run.parent or run.name
+        if cut := shortened.get(name):
+            yield replace(
+                run, covers_from_time=cut.remaining_from_time, covers_count=cut.remaining_count
+            )
+        elif name not in gone:
+            yield run
+
+
+def steps(skipped: Sequence[HandledJob], until: datetime) -> Iterator[str]:
+    yield f"skip what was due until {shown_instant(until)}, without dependants: {total(skipped)}"
+    for each in skipped[:JOBS_SHOWN]:
+        ends = sorted(filter(None, {each.from_time, each.to_time}))
+        span = f" ({' to '.join(map(shown_instant, ends))})" if ends else ""
+        yield f"skip {each.job}: {total([each])}{span}"
+    if len(skipped) > JOBS_SHOWN:
+        yield f"skip work of {len(skipped) - JOBS_SHOWN:,} more jobs; -o json lists them"
+
+
+def total(skipped: Sequence[HandledJob]) -> str:
+    counts = {
+        "run": sum(each.run_count for each in skipped),
+        "scheduled time": sum(each.time_count for each in skipped),
+    }
+    parts = (f"{count:,} {noun}{'s' * (count != 1)}" for noun, count in counts.items() if count)
+    return ", ".join(parts) or "nothing"
+
+
+def missed_warnings(client: Client) -> Iterator[str]:
+    """Names the jobs whose policies have dropped times that the lost cluster may have run."""
+    try:
+        jobs = skip(client, None, dry_run=True)
+    except ApiError:  # An older cluster cannot tell, and only an admin may ask.
+        return
+    if names := [each.job for each in jobs if each.missed_count]:
+        more = f" and {len(names) - MISSED_SHOWN:,} more" * (len(names) > MISSED_SHOWN)
+        yield (
+            f"times of {', '.join(names[:MISSED_SHOWN])}{more} show as missed or skipped, but may "
+            "have run; unless you use --skip-until, a repair or backfill runs them again"
+        )

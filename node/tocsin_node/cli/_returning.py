@@ -1,0 +1,245 @@
+"""Plans the three steps of `tocsin backup restore-jobs`: jobs, timers and the resume.
+
+Each plan is the difference between the backup and the cluster, so a repeat does only what is left.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from functools import partial
+
+from tocsin._specs.job_documents import comes_after, full_needs
+from tocsin._specs.job_owners import APP_LABEL, is_retired
+from tocsin._specs.times import shown_instant
+from tocsin._transport.partial import collecting
+from tocsin.client import Client
+from tocsin.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotAllowed,
+    NotFound,
+    Overloaded,
+)
+from tocsin.schedule import At
+from tocsin.types import After, Job, PauseCause, Trigger
+from tocsin_node.shards.backup.namespace import SavedJob, SavedNamespace
+
+NAMES_SHOWN = 10
+TIMERS_AT_ONCE = 250
+# These concern one item, so the others continue.
+REFUSALS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotAllowed, NotFound, Overloaded)
+
+
+@dataclass(frozen=True)
+class Change:
+    """One line of a plan. `apply` raises one of `REFUSALS` if the cluster refuses it."""
+
+    action: str
+    name: str
+    apply: Callable[[], object]
+    detail: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.action} {self.name}" + (f" ({self.detail})" if self.detail else "")
+
+
+@dataclass
+class Plan:
+    changes: list[Change] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    refused: dict[str, str] = field(default_factory=dict)  # the reason, by name
+
+    def warn(self, text: str, names: Iterable[str]) -> None:
+        """Adds a warning if there are any names."""
+        if found := sorted(set(names)):
+            more = f" and {len(found) - NAMES_SHOWN:,} more" * (len(found) > NAMES_SHOWN)
+            self.warnings.append(f"{text}: {', '.join(found[:NAMES_SHOWN])}{more}")
+
+
+class Returning:
+    """Compares a namespace in a backup with the cluster, as it is when this object is created."""
+
+    def __init__(self, client: Client, saved: SavedNamespace) -> None:
+        self._client, self._saved = client, saved
+        status = client.cluster_status()
+        self.cluster_id, self._now = status.cluster_id, status.cluster_time or datetime.now(UTC)
+        with collecting(None):
+            self.live = {job.name: job for job in client.list_jobs(saved.name)}
+        self.missing = [each for each in saved.jobs if each.job.name not in self.live]
+        # A job that was never deleted still has its runs, and knows which were cancelled.
+        self._deleted = [each for each in saved.jobs if not self._has_survived(each.job)]
+
+    def _has_survived(self, old: Job) -> bool:
+        job = self.live.get(old.name)
+        return job is not None and (job.uid, job.create_time) == (old.uid, old.create_time)
+
+    def _was_paused(self, old: Job) -> bool:
+        return old.paused and not (old.resume_time and old.resume_time <= self._now)
+
+    def _future_timers(self, saved: SavedJob) -> dict[str, Trigger]:
+        return {name: one for name, one in saved.timers.items() if one.at and one.at > self._now}
+
+    def timer_count(self) -> int:
+        return sum(len(self._future_timers(each)) for each in self._deleted)
+
+    def lost_runs(self) -> Iterator[str]:
+        """The unfinished runs of the backup that were due by now. They may have run."""
+        for each in self._deleted:
+            yield from each.other_runs
+            yield from sorted(each.timers.keys() - self._future_timers(each).keys())
+
+    def jobs(self) -> Plan:
+        client, plan = self._client, Plan()
+        wanted = {name for each in self.missing for name in each.job.exclusions}
+        for name in sorted(
+            wanted - {each.name for each in client.list_calendars(self._saved.name)}
+        ):
+            create = partial(client.create_calendar, self._saved.calendars[name])
+            plan.changes.append(Change("create calendar", name, create))
+        for each in self.missing:
+            job = replace(each.job, etag=0, paused=self._was_paused(each.job))
+            restore = partial(client.restore_job, job, anchor_time=each.anchor_time)
+            try:
+                restore(validate_only=True)
+            except REFUSALS as error:
+                if error.reason == "SCHEMA_TOO_OLD":
+                    raise
+                if error.reason != "CALENDAR_NOT_FOUND":
+                    plan.refused[job.name] = str(error)
+                    continue
+            plan.changes.append(Change("restore", job.name, restore, "; ".join(self._details(job))))
+        if plan.changes:
+            self._warn_of_losses(plan, [each.job for each in self.missing])
+        plan.warn("paused by a prune or sync until --resume", (one.name for one in self._retired()))
+        plan.warnings += self._lost_links()
+        return plan
+
+    def _details(self, job: Job) -> Iterator[str]:
+        if job.paused:
+            yield "was paused" + (f": {job.pause_note}" if job.pause_note else "")
+        if job.finished:
+            yield "finished, and does not run again"
+            return
+        if job.max_runs:
+            yield f"had used {job.occurrence_run_count} of max_runs {job.max_runs} at the backup"
+        for each in job.schedules:
+            if isinstance(each, At) and job.mark_time and job.mark_time < each.time <= self._now:
+                yield f"does not run for {shown_instant(each.time)}, which has passed"
+
+    def _warn_of_losses(self, plan: Plan, jobs: Sequence[Job]) -> None:
+        since = f"{self._saved.time:%Y-%m-%dT%H:%M:%SZ}"
+        plan.warnings += [
+            "runs, results, checkpoints and backfills do not come back",
+            "idempotency keys change, so a handler cannot recognize work that it has already done",
+            "later edits, pauses, deletions and cancellations are unknown",
+            "times since the backup do not run; for the missed ones, use tocsin job backfill "
+            f"JOB --again --from TIME, with a time after {since}",
+        ]
+        plan.warn("these runs were due, may not have run, and do not come back", self.lost_runs())
+        names = {job.name for job in jobs}
+        needed = (one for job in (*jobs, *self.live.values()) for one in full_needs(job))
+        plan.warn(
+            "a run that needs an earlier time of these jobs waits until you backfill that time, or "
+            "use tocsin run retry --ignore-needs",
+            (need.job for need in needed if need.job in names),
+        )
+        upstream = {name for job in jobs for name in comes_after(job)} - names - self.live.keys()
+        plan.warn("these upstream jobs do not exist", filter(self._is_absent, sorted(upstream)))
+        plan.warn(
+            "the next sync of these applications deletes the jobs that their code does not declare",
+            (job.labels[APP_LABEL] for job in jobs if APP_LABEL in job.labels),
+        )
+
+    def _is_absent(self, name: str) -> bool:
+        try:
+            self._client.get_job(name)
+        except (NotFound, NotAllowed) as error:
+            return isinstance(error, NotFound)
+        return False
+
+    def _retired(self) -> Iterator[Job]:
+        """The jobs that a deploy has paused since the backup, as they were in the backup."""
+        for old in (each.job for each in self._saved.jobs if not self._was_paused(each.job)):
+            if (job := self.live.get(old.name)) and is_retired(
+                job, PauseCause.PRUNE, PauseCause.SYNC
+            ):
+                yield old
+
+    def _lost_links(self) -> Iterator[str]:
+        """A prune removes `after` from a job that it cannot delete yet."""
+        for old in (each.job for each in self._saved.jobs if each.job.after):
+            if (job := self.live.get(old.name)) and not job.after:
+                links = (each for each in old.after if isinstance(each, After))
+                options = " ".join(f"--after {one.job}:{one.condition.lower()}" for one in links)
+                yield (
+                    f"{job.name} has lost its `after`; deploy it again, or run: "
+                    f"tocsin job update {job.name} {options}"
+                )
+
+    def timers(self) -> Plan:
+        plan = Plan()
+        for each in self._deleted:
+            name = each.job.name
+            if not (timers := self._future_timers(each)):
+                continue
+            if name not in self.live:
+                plan.refused[name] = "it does not exist; first run this command without --timers"
+            elif triggers := self._unset(self.live[name], timers):
+                first = shown_instant(min(one.at for one in triggers if one.at))
+                detail = f"{len(triggers):,}, the first due {first}"
+                plan.changes.append(
+                    Change("set timers of", name, partial(self._set, triggers), detail)
+                )
+        if plan.changes:
+            plan.warnings += [
+                "later cancellations are unknown: a timer that was cancelled or moved between the "
+                "backup and the deletion comes back as it was",
+                "timers keep their keys, but their run names and idempotency keys change",
+                "each timer starts when it is due, even while its job is held",
+            ]
+        plan.warn("these runs were due, may not have run, and do not come back", self.lost_runs())
+        return plan
+
+    def _unset(self, job: Job, timers: dict[str, Trigger]) -> list[Trigger]:
+        """Leaves out the timers that the job has, or has had, since it came back."""
+        keys = {run.name: run.key for run in self._client.list_runs(job.name)}
+        used, found = set(keys.values()), []
+        for name, each in timers.items():
+            # The cluster may remember the first request ID, and would take it for a repeat.
+            id_ = "restored-" + hashlib.sha256(f"{name} {job.uid}".encode()).hexdigest()[:32]
+            if not (each.key in used or name in keys or f"{job.name}/manual-{id_}" in keys):
+                found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
+        return found
+
+    def _set(self, triggers: Sequence[Trigger]) -> None:
+        refused = [
+            each
+            for at in range(0, len(triggers), TIMERS_AT_ONCE)
+            for each in self._client.trigger_many(triggers[at : at + TIMERS_AT_ONCE]).refused
+        ]
+        if refused:
+            message = f"{len(refused):,} of {len(triggers):,} timers were refused, the first with"
+            raise FailedPrecondition(f"{message}: {refused[0].message}")
+
+    def resumes(self) -> Plan:
+        plan, retired = Plan(), {job.name for job in self._retired()}
+        jobs = [self.live[each.job.name] for each in self._saved.jobs if each.job.name in self.live]
+        # Subscriptions go first, because a paused one receives no events.
+        for job in sorted(jobs, key=lambda job: job.notify is None):
+            if job.paused_by is PauseCause.RESTORE or job.name in retired:
+                detail = "paused by a prune or sync" if job.name in retired else ""
+                plan.changes.append(Change("resume", job.name, partial(self._resume, job), detail))
+        left = {job.name for job in jobs if job.paused} - {each.name for each in plan.changes}
+        plan.warn("these jobs stay paused until tocsin job resume", left)
+        plan.warn("these jobs are still missing", (each.job.name for each in self.missing))
+        plan.warnings += self._lost_links()
+        return plan
+
+    def _resume(self, job: Job) -> None:
+        if self._client.get_job(job.name).paused_by not in (None, job.paused_by):
+            raise FailedPrecondition("it was paused again after the plan was made")
+        self._client.resume_job(job.name)
