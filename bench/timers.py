@@ -82,6 +82,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         found = await _fail_over(cluster, client, options.timers, lead_s=10 + store_s / 4)
         _, term = await cluster.leader(client)
     found["faults"]["other_elections"] = term - first_term - 1
+    if found["faults"]["other_elections"]:
+        _print_leader_changes(cluster)
     return found | {
         "store_s": round(store_s, 1),
         "store_us": store_us,
@@ -93,6 +95,12 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         "many_to_few": {name: round(many[name] / few[name], 2) for name in few},
         "longest_stalls_ms": cluster.longest_stalls_ms(),
     }
+
+
+def _print_leader_changes(cluster: Cluster) -> None:
+    for node_id in cluster.scratch.node_ids:
+        with (cluster.scratch.folder / f"{node_id}.log").open(errors="replace") as log:
+            sys.stderr.writelines(line for line in log if " in term " in line)
 
 
 async def _prepare(cluster: Cluster, client: AsyncClient) -> tuple[str, int]:

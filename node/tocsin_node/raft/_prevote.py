@@ -1,6 +1,6 @@
 """Pre-vote: a node polls its peers before an election, so one that cannot win starts no term.
 
-A pre-vote changes no state at either end. A node refuses a pre-vote if it heard from a leader
+A pre-vote changes no term and no vote. A node refuses a pre-vote if it heard from a leader
 recently, so a node that returns from a partition cannot depose the leader.
 
 A node that is unfit to lead (full disk, wrong clock) lets the other nodes try first. If none of
@@ -103,13 +103,19 @@ class PreVote:
         return False
 
     def handle_question(self, node: Any, message: Message) -> None:
+        granted = self._would_vote(node, message)
+        if granted and node.id < self._members.own.id:
+            # If two nodes grant each other's pre-votes, both stand and split the vote. So the one
+            # with the higher ID ignores the replies to its current round.
+            self._round += 1
+            self._granted.clear()
         self._core.send(
             node,
             {
                 "type": "pre_vote_reply",
                 "term": self._core.current_term(),
                 "round": message["round"],
-                "granted": self._would_vote(node, message),
+                "granted": granted,
             },
         )
 
