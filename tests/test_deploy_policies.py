@@ -89,7 +89,14 @@ def test_applying_the_manifests_restarts_no_node():
     assert (budget["maxUnavailable"], budget["selector"]) == (1, specs["StatefulSet"]["selector"])
 
 
-def roll(folder, pods, new="up up", **variables):
+@pytest.mark.parametrize("folder", ["kubernetes", "kubernetes-worker"])
+def test_the_cluster_autoscaler_leaves_workers_running(folder):
+    *_, worker = yaml.safe_load_all((DEPLOY / folder / "worker.yaml").read_text())
+    annotations = worker["spec"]["template"]["metadata"]["annotations"]
+    assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
+
+
+def roll(folder, pods, new="up up", shell=(), **variables):
     """The exit code, and by replaced pod the states of shard 1 at that time."""
     for name, text in (("kubectl", KUBECTL), ("sleep", SLEEP), ("replaced", "")):
         (folder / name).write_text(text)
@@ -97,7 +104,7 @@ def roll(folder, pods, new="up up", **variables):
     for number, state in enumerate(pods):
         (folder / f"tocsin-{number}").write_text(f"{state}\n")
     env = {"PATH": f"{folder}:{os.defpath}", "TRIES": "10", "NEW": new, "NO_EXEC": "", **variables}
-    done = subprocess.run([ROLL], cwd=folder, env=env, timeout=120, check=False)
+    done = subprocess.run([*shell, ROLL], cwd=folder, env=env, timeout=120, check=False)
     lines = (folder / "replaced").read_text().replace("tocsin-", "").splitlines()
     return done.returncode, dict(line.split(" ", 1) for line in lines)
 

@@ -12,6 +12,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: tocsin, app.kubernetes.io/component: kubernetes-worker}
+      annotations:
+        # The cluster autoscaler would cut the grace period to 10 minutes.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
     spec:
       serviceAccountName: tocsin-kubernetes-worker
       enableServiceLinks: false

@@ -98,7 +98,7 @@ await "for the StatefulSet controller" is_observed
 revision=$(get statefulset/tocsin '{.status.updateRevision}')
 replicas=$(get statefulset/tocsin '{.spec.replicas}')
 
-pods=$(seq -f 'tocsin-%g' $((replicas - 1)) -1 0)
+pods=$(seq $((replicas - 1)) -1 0 | sed 's/^/tocsin-/')
 outdated=$(for pod in $pods; do is_current "$pod" || echo "$pod"; done)
 while [ -n "$outdated" ]; do
   await "until a pod can be stopped safely" stop_one

@@ -9,6 +9,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: tocsin, app.kubernetes.io/component: worker}
+      annotations:
+        # The cluster autoscaler would cut the grace period to 10 minutes.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

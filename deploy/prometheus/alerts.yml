@@ -2,13 +2,19 @@ groups:
   - name: tocsin
     rules:
       # A shard that is down on every node has no series, so the last clause looks for those that it
-      # had. Home's alarm shows that the shard was not simply removed.
+      # had. It was not simply removed if home has an alarm, and lists it or its targets remain.
       - alert: TocsinNoLeader
         expr: >-
           (count by (job) (up{job=~"tocsin.*"}) unless max by (job) (tocsin_raft_is_leader) == 1)
           or max by (job, shard) (tocsin_raft_is_leader) == 0
           or (
-            count by (job, shard) (last_over_time(tocsin_raft_is_leader{shard!=""}[7d]) and on (job, instance) up == 0)
+            count by (job, shard) (
+              (last_over_time(tocsin_raft_is_leader{shard!=""}[7d]) and on (job, instance) up == 0)
+              or (
+                last_over_time(tocsin_raft_is_leader{shard!=""}[7d])
+                and on (job, shard) label_replace(tocsin_shard_active == 1, "shard", "$1", "id", "(.*)")
+              )
+            )
             unless max by (job, shard) (tocsin_raft_is_leader)
             and on (job) tocsin_alarms{kind=~"shard|shard_process"} > 0
           )
@@ -64,6 +70,20 @@ groups:
         annotations:
           summary: "An upgrade has been held for a week"
           description: Some fixes and features wait. Run tocsin cluster upgrade finalize, or roll back.
+      # Only the leader has the series of these two rules, so they look back across an election.
+      - alert: TocsinTokenExpiring
+        expr: max by (job) (last_over_time(tocsin_expiring_tokens[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Tokens that are in use will expire soon: {{ $value }}"
+          description: tocsin doctor names them. A worker stops its commands when its token expires.
+      - alert: TocsinBackupOld
+        expr: time() - max by (job) (last_over_time(tocsin_last_backup_timestamp_seconds[5m])) > 48 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup is recorded for the last 48 hours"
+          description: Run tocsin cluster backup, and schedule it.
       - alert: TocsinStorageNearLimit
         expr: max by (job, shard, kind) (tocsin_stored_bytes{kind!="outputs"} / (tocsin_stored_bytes_limit > 0)) > 0.9
         for: 5m

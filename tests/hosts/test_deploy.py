@@ -96,6 +96,7 @@ def test_the_systemd_commands_and_prometheus(network, client):
     host = network.add("worker.example")
     mount(client.home / "out", host, "/etc/tocsin-worker")
     worker = host.start(unit("worker", "default", host)["ExecStart"])
+    client.run("tocsin cluster backup first.tocsin")
     run_a_job(client)
     check_queries(client)
     stop([worker])

@@ -25,9 +25,13 @@ def new_key():
 
 
 class Issuer(ThreadingHTTPServer):
-    def __init__(self):
+    def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+            self.url = self.url.replace("http", "https")
+        self.user_info = {}
         self.key = new_key()
         self.discovery = {}  # overrides
         self.requests, self.codes, self.issued = [], {}, []
@@ -59,6 +63,8 @@ class Issuer(ThreadingHTTPServer):
     def answer(self, path, form):
         if path == "/keys":
             return {"keys": [self.key.as_dict(private=False)]}
+        if path == "/me":
+            return self.user_info
         if path == "/job-token":
             return {"value": self.token(aud=form["audience"], **JOB)}
         if path == "/device":  # It requires PKCE, as Keycloak can, and the user agrees at once.
@@ -78,6 +84,7 @@ class Issuer(ThreadingHTTPServer):
             "issuer": self.url,
             "jwks_uri": f"{self.url}/keys",
             "authorization_endpoint": f"{self.url}/authorize",
+            "userinfo_endpoint": f"{self.url}/me",
             "token_endpoint": f"{self.url}/token",
             "device_authorization_endpoint": f"{self.url}/device",
         } | self.discovery
@@ -119,8 +126,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def running_issuer():
-    with Issuer() as found:
+def running_issuer(tls=None):
+    with Issuer(tls) as found:
         threading.Thread(target=found.serve_forever, args=[0.01], daemon=True).start()
         try:
             yield found

@@ -13,6 +13,7 @@ import yaml
 
 from tests.docs.pages import ROOT
 from tests.support.programs import require
+from tests.test_deploy_policies import OLD, roll
 
 DEPLOY = ROOT / "deploy"
 
@@ -29,6 +30,8 @@ ALERTS = {
         "1300000x20",
         "1200000x20",
     ),
+    "TokenExpiring": ("tocsin_expiring_tokens", "1x10 0x10", "0x10 1x8 stale"),
+    "BackupOld": ("tocsin_last_backup_timestamp_seconds", "-170000x20", "-173000x18 stale"),
     "StorageNearLimit": ("tocsin_stored_bytes_limit", "0x20", "100x20"),
     "InternalError": ("tocsin_internal_errors", "1x10 0x10", "0x10 1x10"),
     "RunsWaiting": ("tocsin_oldest_due_age_seconds", "299x20", "301x20"),
@@ -141,6 +144,29 @@ def test_one_shard_without_a_leader_raises_an_alert(tmp_path, processes, alarm, 
     firing = 'ALERTS{alertname="TocsinNoLeader", alertstate="firing", severity="critical"}'
     expected = {'{shard="1"}': 1} if fires else {}
     evaluate(tmp_path, series, f"count by (shard) ({firing})", 120, expected)
+
+
+@pytest.mark.parametrize(("active", "fires"), [(UP, True), (DOWN, False)], ids=["dead", "removed"])
+def test_a_dead_shard_raises_an_alert_after_the_addresses_change(tmp_path, active, fires):
+    home = 'job="tocsin", instance="home", shard="0"'
+    series = {
+        f"tocsin_raft_is_leader{{{home}}}": LEADS,
+        f'tocsin_alarms{{{home}, kind="shard"}}': "0x5 1x115",
+        f'tocsin_shard_active{{{home}, id="1"}}': active,
+        f'tocsin_shard_active{{{home}, id="2"}}': UP,  # Its ports were never scraped.
+        'tocsin_raft_is_leader{job="tocsin", instance="old", shard="1"}': GONE,
+        'up{job="tocsin", instance="old"}': GONE,
+        'up{job="tocsin", instance="new"}': "_x6 0x114",
+    }
+    firing = 'count by (shard) (ALERTS{alertname="TocsinNoLeader", alertstate="firing"})'
+    evaluate(tmp_path, series, firing, 120, {'{shard="1"}': 1} if fires else {})
+
+
+def test_the_rollout_script_runs_on_busybox(tmp_path):
+    (tools := tmp_path / "busybox").mkdir()
+    run("busybox", "--install", "-s", tools)
+    outcome = roll(tmp_path, [OLD] * 3, "up slow", shell=[tools / "sh"], PATH=f"{tmp_path}:{tools}")
+    assert outcome == (0, dict.fromkeys("210", "up up up"))
 
 
 @pytest.mark.parametrize("shards", [[""], ["0", "1", "2"]])

@@ -47,8 +47,11 @@ spec:
   template:
     metadata:
       labels: {{app.kubernetes.io/name: tocsin, app.kubernetes.io/component: cronjob-worker}}
-      # A worker reads the queue map when it starts. Change this value whenever you edit the map.
-      annotations: {{tocsin/queue-map: "{digest}"}}
+      annotations:
+        # A worker reads the queue map when it starts. Change this value whenever you edit the map.
+        tocsin/queue-map: "{digest}"
+        # The cluster autoscaler would cut the grace period to 10 minutes.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
     spec:
       serviceAccountName: {name}
       enableServiceLinks: false

@@ -26,6 +26,7 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
+from tocsin_node.core.sharding import ShardState
 from tocsin_node.core.store.state import State
 from tocsin_node.monitoring.leader_series import LeaderSeries
 from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
@@ -159,6 +160,9 @@ class Metrics:
             "Active alarms on this node; tocsin cluster status describes them.",
             ["kind"],
             registry=registry,
+        )
+        self._shards = Gauge(
+            "tocsin_shard_active", "1 for each active shard (home only).", ["id"], registry=registry
         )
         self._workers = gauge("workers", "Connected workers (leader only).")
         self._slots = Gauge(
@@ -342,6 +346,8 @@ class Metrics:
         self._dropped_runs.set(sum(each.count for each in state.dropped_runs.values()))
         for kind, alarms in self._replica.alarms.by_kind(leads=leads).items():
             self._alarms.labels(kind).set(len(alarms))
+        for shard in () if state.sharding.shard_id else state.sharding.shards.values():
+            self._shards.labels(shard.id).set(shard.state is ShardState.ACTIVE)
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)
         self._slots.labels("busy").set(load.busy)
