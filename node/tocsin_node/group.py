@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from tocsin_node.archive.archive import Archive
 from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA
@@ -80,6 +81,7 @@ class RaftGroup:
         if own_clock:
             self._follow_voters()
             self.engine.members.listeners.append(self._follow_voters)
+        self.archive = Archive(self.replica, node_id)
         self.leases = Leases(self.replica)
         self.dispatcher = Dispatcher(self.replica, self.leases)
         ticker = Ticker(

@@ -1,7 +1,7 @@
 """One node: builds its parts, starts them in order, and stops them in reverse.
 
 Start order: time zones, API port check, Raft (folder, journal, port), API, leadership.
-Stop order: health and watches, leader loops, API (calls in progress may finish), Raft.
+Stop order: health and watches, leader loops, API (calls in progress may finish), Raft, archive.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
+from tocsin_node.shards.archives import Archives
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedures
 from tocsin_node.shards.routing.triggers import ShardedTriggers
@@ -113,6 +114,7 @@ class Server:
         procedures = Procedures()
         self._peers = GrpcPeers(group, self._forwarder, procedures)
         self.shards = ShardNode(group, self._peers, procedures)
+        self.archives = Archives(group, self._peers, procedures)
         router = Router(
             group.leadership,
             group.engine.members.addresses("api"),
@@ -171,6 +173,7 @@ class Server:
             raise
         self.group.leadership.start()
         self.guard.start()
+        self.archives.start()
         self._poll("certificate", certificates)
         if self.config.auth is not None:
             self._poll("root_admins", self.root_admins)
@@ -194,6 +197,7 @@ class Server:
         self._peers.links.close()
         await self._forwarder.close()
         await self.group.engine.stop(handover=True)
+        await self.archives.stop()
 
     def register(self, server: grpc.aio.Server) -> None:
         """Adds this node's services to a server that uses `interceptor`."""

@@ -16,6 +16,7 @@ from tocsin_node.config._model import SCHEMA_VERSION, Config
 from tocsin_node.config._nodes import read_nodes
 from tocsin_node.config._sections import (
     SECTIONS,
+    ArchiveConfig,
     AuthConfig,
     LeasesConfig,
     LimitsConfig,
@@ -23,6 +24,7 @@ from tocsin_node.config._sections import (
     MetricsConfig,
     RaftConfig,
     RetryConfig,
+    RunLogsConfig,
     SchedulerConfig,
     WebConfig,
 )
@@ -108,6 +110,8 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     leases = _section(tree, "leases", LeasesConfig, faults)
     retry = _section(tree, "retry", RetryConfig, faults)
     limits = _section(tree, "limits", LimitsConfig, faults)
+    archive = _section(tree, "archive", ArchiveConfig, faults)
+    run_logs = _section(tree, "run_logs", RunLogsConfig, faults)
     log = _section(tree, "log", LogConfig, faults)
     metrics = _section(tree, "metrics", MetricsConfig, faults)
     auth = _auth(tree["auth"], faults) if "auth" in tree else None
@@ -147,6 +151,8 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         issuers=issuers,
         web=web,
         metrics=metrics,
+        archive=archive,
+        run_logs=run_logs,
         held_schema=held_schema,
     )
 

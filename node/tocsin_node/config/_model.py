@@ -11,6 +11,7 @@ from tocsin_node.config._errors import UnknownNode
 from tocsin_node.config._issuers import IssuerConfig
 from tocsin_node.config._sections import (
     SECTIONS,
+    ArchiveConfig,
     AuthConfig,
     LeasesConfig,
     LimitsConfig,
@@ -19,6 +20,7 @@ from tocsin_node.config._sections import (
     NodeConfig,
     RaftConfig,
     RetryConfig,
+    RunLogsConfig,
     SchedulerConfig,
     WebConfig,
 )
@@ -51,6 +53,8 @@ class Config:
     issuers: tuple[IssuerConfig, ...] = ()
     web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
+    archive: ArchiveConfig = ArchiveConfig()  # noqa: RUF009 - immutable
+    run_logs: RunLogsConfig = RunLogsConfig()  # noqa: RUF009 - immutable
     shard_id: int = 0
     port_offset: int = 0
     held_schema: int = 0
@@ -100,6 +104,10 @@ class Config:
         """The folder that belongs to one node alone: data_dir/<node id>, or <node id>.shard-N."""
         suffix = f".shard-{self.shard_id}" if self.shard_id else ""
         return self.data_dir / f"{self.node(node_id).id}{suffix}"
+
+    def archive_dir(self, node_id: str) -> Path:
+        """The archive of all of a node's shards. It outlasts a rejoin or a restore."""
+        return self.data_dir / f"{node_id}.archive"
 
     def as_file(self) -> dict[str, Any]:
         """The effective configuration as it is written in a cluster file."""

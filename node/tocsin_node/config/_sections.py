@@ -75,6 +75,7 @@ def _written(name: str, value: Any) -> Any:
 Name = Annotated[str, BeforeValidator(read_name)]
 Address = Annotated[str, BeforeValidator(read_address)]
 Total = Annotated[int | None, BeforeValidator(Bounded(size_bytes, "1MiB", "1024GiB"))]
+DiskSize = Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16384GiB"))]
 Count = Annotated[int, BeforeValidator(Bounded(whole_number, "1", "1000000000"))]
 
 
@@ -375,6 +376,40 @@ class LimitsConfig(Section):
         return raw
 
 
+class ArchiveConfig(Section):
+    """Each node's archive of ended runs and job definitions, in `data_dir/<id>.archive`."""
+
+    enabled: Annotated[bool, BeforeValidator(read_boolean)] = Field(
+        default=False,
+        description="Keep runs, with their input and output, beyond the history limits, including "
+        "`limits.run_retention`. New cluster files set it.",
+    )
+    retention_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "3650d"))] = Field(
+        default=90 * DAY_MS,
+        alias="retention",
+        description="How long a run is kept after its end, and a definition after its replacement.",
+    )
+    size_bytes: DiskSize = Field(
+        default=20 * 1024**3,
+        alias="size",
+        description="Maximum size on each node. The largest namespace loses its oldest runs.",
+    )
+
+
+class RunLogsConfig(Section):
+    """The run logs that each node with a `web` address stores."""
+
+    retention_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "3650d"))] = Field(
+        default=30 * DAY_MS, alias="retention", description="How long a log is kept."
+    )
+    size_bytes: DiskSize = Field(
+        default=10 * 1024**3, alias="size", description="Maximum size on each node."
+    )
+    count: Count = Field(
+        default=250_000, description="Maximum logs on each node. Their index is kept in memory."
+    )
+
+
 class LogConfig(Section):
     """Node logging."""
 
@@ -418,6 +453,8 @@ SECTIONS: Mapping[str, type[Section]] = {
     "leases": LeasesConfig,
     "retry": RetryConfig,
     "limits": LimitsConfig,
+    "archive": ArchiveConfig,
+    "run_logs": RunLogsConfig,
     "log": LogConfig,
     "metrics": MetricsConfig,
     "web": WebConfig,

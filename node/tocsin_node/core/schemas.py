@@ -150,3 +150,5 @@ SUCCESS_WHILE_FIRING = 8
 ARGS_FILL_PARAMS = 8
 # Rescheduling refused a run that waited for a retry.
 ENDS_BACKOFF = 8
+# Removing a namespace's policy left no mark, which the archive needs to keep teams apart.
+ARCHIVE = 8

@@ -21,6 +21,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 import grpc
 
+from tocsin_node.archive.database import Database
 from tocsin_node.clock import HostClock, SharedClock
 from tocsin_node.config import Config, parse
 from tocsin_node.core.command import Expire
@@ -212,6 +213,7 @@ class EmbeddedCluster:
         self._servers[node_id] = server
         self.wire.listen(server.node.api_address, port)
         server.group.leadership.start()
+        server.archives.start(Database())
 
     async def _kill(self, node_id: str) -> None:
         server = self._servers.pop(node_id)

@@ -36,7 +36,7 @@ from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.calls import MEMBER_PATH
 from tocsin_node.runlogs.cluster import Chunk, Chunks, ClusterLogs, Position
 from tocsin_node.runlogs.repair import InventoryRequest, Repair
-from tocsin_node.runlogs.store import Copy, Offset, Store
+from tocsin_node.runlogs.store import Copy, Limits, Offset, Store
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.runtime.turns import Turns
 from tocsin_node.web import events, guards
@@ -108,7 +108,11 @@ async def running(app: Starlette) -> AsyncIterator[None]:
         state.log_repair = None
         if config := settings.config:
             folder = config.node_data_dir(settings.node_id) / "logs"
-            store = own = Store(folder, config.raft.disk_min_free_bytes)
+            kept = config.run_logs
+            limits = Limits(
+                total_bytes=kept.size_bytes, logs=kept.count, age_s=kept.retention_ms / 1_000
+            )
+            store = own = Store(folder, config.raft.disk_min_free_bytes, limits)
             state.log_repair = repair = Repair(settings.node_id, own, ca)
             cleanup.callback(repair.close)
             cleanup.callback(keep_running(lambda: _expire(own), "deleting expired run logs").cancel)

@@ -21,7 +21,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, capacity, checks, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
 from tocsin_node.core.store.jobs import add_jobs, by_namespace
-from tocsin_node.core.store.state import State
+from tocsin_node.core.store.state import Edit, State
 
 # An empty request key for the jobs within a batch. Only the batch as a whole has a request id.
 _NO_REQUEST = RequestKey("", b"")
@@ -93,6 +93,7 @@ def create_all(state: State, command: CreateJobs) -> bool:
         )
     )
     add_jobs(state, names, jobs)
+    state.edits.append(Edit(jobs))
     state.changed_jobs.update(zip(names, jobs, strict=True))
     return True
 

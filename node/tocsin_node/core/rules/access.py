@@ -61,9 +61,20 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
             del access.namespaces[record.name]
         if isinstance(record, NamespacePolicy):
             state.changed_gates[ScopeKind.NAMESPACE, record.name] = None
+            is_emptied = removed or record == NamespacePolicy(record.name)
+            if is_emptied and state.schema >= schemas.ARCHIVE:
+                _mark_offboarded(state, record.name)
     _drop_tokens(state, {each.record.id for each in changes if isinstance(each.record, Token)})
     checks.remember(state, command.request, "")
     return Applied(tuple(change.text for change in changes))
+
+
+def _mark_offboarded(state: State, namespace: str) -> None:
+    marks = state.access.offboarded
+    marks.pop(namespace, None)
+    marks[namespace] = state.time_ms
+    if len(marks) > RECORDS_MAX:
+        marks[""] = marks.pop(next(filter(None, marks)))
 
 
 def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:

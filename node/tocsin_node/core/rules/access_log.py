@@ -35,7 +35,10 @@ def apply_as(
         status = "revoked" if token is None else token.status(state.time_ms)
         if status != "active":
             return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
+    first = len(state.edits)
     result = rule(state, command)
+    if len(state.edits) > first:
+        state.edits[first:] = [edit._replace(actor=actor) for edit in state.edits[first:]]
     if isinstance(result, Applied) and not result.repeated:
         # Changes made by a namespace's owner are logged under that namespace, not as administrative
         # events. An owner therefore cannot push an admin's events out of the size-limited log.

@@ -59,7 +59,7 @@ from tocsin_node.core.rules import (
 from tocsin_node.core.store.history import begin_ledger, end_version
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run, retire_run
-from tocsin_node.core.store.state import State
+from tocsin_node.core.store.state import Edit, State
 
 CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what an `ApplyJobs` batch did with a job
 CREATED_PAUSED = "created paused"  # the pause note of a job with `start_paused`
@@ -99,7 +99,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     if command.spec.start_paused:
         job = replace(job, paused=True, pause_note=CREATED_PAUSED)
         holds.set_pause(state, job.name, PauseCause.CREATION, hold=True)
-    put_job(state, job)
+    _put_version(state, job)
     if command.decisions:
         begin_ledger(state, job.name, _first_decided_ms(command) - 1)
         run_count = occurrences.decide_each(state, job, command.decisions)
@@ -237,7 +237,9 @@ def delete_job(state: State, command: DeleteJob) -> Result:
         return refused
     job = state.jobs[command.name]
     names = list(itertools.islice(_unfinished(state, job), DELETED_RUNS_MAX))
-    put_job(state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
+    _put_version(
+        state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms)
+    )
     state.pauses.pop(job.name, None)
     state.deadlines.pop(job.name, None)
     for name in names:
@@ -517,5 +519,10 @@ def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
     )
     job = occurrences.planned(job, plan, run_count=job.run_count)
     job = alerts.replanned(job, now_ms=state.time_ms)
-    put_job(state, job)
+    _put_version(state, job)
     return job
+
+
+def _put_version(state: State, job: Job) -> None:
+    state.edits.append(Edit((job,), state.jobs.get(job.name)))
+    put_job(state, job)

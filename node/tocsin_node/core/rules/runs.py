@@ -698,6 +698,7 @@ def settle(state: State, run: Run) -> None:
 
 
 def _after_end(state: State, run: Run, own: RunIndex) -> None:
+    state.ended.append(run)
     if run.origin.child is not None:
         for parent in children.counted(state, run):
             settle(state, parent)

@@ -374,4 +374,10 @@ TABLES = (
         lambda state: state.dismissed.items(),
         lambda state, row: state.dismissed.update([row]),
     ),
+    Table(
+        "offboarded",
+        tuple[str, int],
+        lambda state: state.access.offboarded.items(),
+        lambda state, row: state.access.offboarded.update([row]),
+    ),
 )

@@ -75,6 +75,8 @@ class Access(AccessLog):
         self.principals: dict[str, Principal] = {}
         self.tokens: dict[str, Token] = {}  # by id, oldest first
         self.namespaces: dict[str, NamespacePolicy] = {}
+        # When each namespace last lost its policy, oldest first. "" has the newest forgotten time.
+        self.offboarded: dict[str, int] = {}
         self.sign_ins = SignIns()
         # The access logs of removed shards, by shard id. Only the home shard has them.
         self.removed_logs: dict[int, AccessLog] = {}
@@ -95,6 +97,10 @@ class Access(AccessLog):
         """A namespace's stored policy, or its default policy if none is stored."""
         queues = ("default",) if namespace == DEFAULT_NAMESPACE else ()
         return self.namespaces.get(namespace) or NamespacePolicy(namespace, queues)
+
+    def offboarded_ms(self, namespace: str) -> int:
+        """The time up to which a namespace may have belonged to another team; 0 if it never has."""
+        return self.offboarded.get(namespace) or self.offboarded.get("", 0)
 
     def withholds(self, queue: str, name: str) -> bool:
         """Whether access control bars a job from using a queue."""

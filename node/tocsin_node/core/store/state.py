@@ -9,12 +9,13 @@ Dicts that stand for ordered sets map to None, since a set's order differs from 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from tocsin_node.core import schemas
+from tocsin_node.core.access import Actor
 from tocsin_node.core.cluster_records import Alarm, Restored, Term, TimeBase
 from tocsin_node.core.command import Decision
 from tocsin_node.core.incidents import OpenIncidents
@@ -73,6 +74,14 @@ TERMS_MAX = 1_000  # how many of the newest Raft terms are recorded
 RUNS_DROPPED_MAX = 500
 
 _D = TypeVar("_D")
+
+
+class Edit(NamedTuple):
+    """New jobs, or a new version of the job `before`. A deletion is a version too."""
+
+    jobs: Sequence[Job]
+    before: Job | None = None
+    actor: Actor | None = None
 
 
 class _Ledgers:
@@ -142,6 +151,8 @@ class State:
         "dropped_events",
         "dropped_runs",
         "due",
+        "edits",
+        "ended",
         "entry_events",
         "extras",
         "failed",
@@ -280,6 +291,10 @@ class State:
         # The runs and jobs that the current entry has changed. None means removed.
         self.changed_runs: dict[str, Run | None] = {}
         self.changed_jobs: dict[str, Job | None] = {}
+        # For the archive: the runs that the current entry ended and the definitions that it stored,
+        # even if it has also evicted or replaced them. A move adds nothing.
+        self.ended: list[Run] = []
+        self.edits: list[Edit] = []
         self.has_edits = False  # whether this entry changed a job other than by firing it
         self.changed_calendars: OrderedSet = {}
         self.changed_wide: dict[int, None] = {}
@@ -448,6 +463,7 @@ class State:
         self.time_ms = max(self.time_ms, stamp_ms)
         self.changed_runs, self.changed_jobs, self.changed_gates = {}, {}, {}
         self.changed_calendars, self.changed_wide, self.changed_zones = {}, {}, {}
+        self.ended, self.edits = [], []
         self.run_drops_left = RUNS_DROPPED_MAX
         self.requests.begin_entry()
         self.families.ended.clear()

@@ -115,6 +115,13 @@ _TABLES = (
         lambda state, queue: state.sharding.drop_anchor(queue),
     ),
     Table(
+        "offboarded",
+        tuple[str, int],
+        lambda state: {row[0]: row for row in state.access.offboarded.items()},
+        lambda state, row: state.access.offboarded.update([row]),
+        lambda state, key: state.access.offboarded.pop(key, None),
+    ),
+    Table(
         "namespaces",
         NamespacePolicy,
         lambda state: state.access.namespaces,

@@ -1,0 +1,29 @@
+"""One of the archive's processes. It runs its parent's calls until the parent closes the socket."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import sys
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from tocsin_node.archive.database import Database
+from tocsin_node.archive.records import Unavailable
+
+
+def main(folder: str, niceness: str) -> None:
+    os.nice(int(niceness))
+    gc.set_threshold(100_000)  # A batch makes many tuples, and no cycles.
+    parent, database = Connection(sys.stdin.fileno()), Database(Path(folder))
+    with contextlib.closing(database), contextlib.suppress(EOFError, OSError):
+        while True:
+            try:
+                parent.send(database.run(*parent.recv()))
+            except Unavailable as error:
+                parent.send(error)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,144 @@
+"""Buffers what applied entries ended and defined, and encodes it in batches.
+
+The buffer holds the state's own immutable records, so it takes memory only for evicted ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from tocsin_node.archive import spans
+from tocsin_node.archive.records import BATCH_BYTES, Batch, Definition, RunGroup, Source, Span
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Job, Run
+from tocsin_node.core.store.state import Edit, State
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
+
+BUFFER_BYTES = 128 * 1024**2  # entries that do not fit leave a gap
+RECORD_BYTES = 400  # the estimate for an entry, run, attempt or job, without its users' data
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Entry(NamedTuple):
+    span: Span
+    source: Source
+    runs: Sequence[Run]
+    edits: Iterable[Edit]
+    size_bytes: int = 0
+    elapsed_ms: int = 0  # when it was buffered
+
+
+class Feed:
+    def __init__(self, replica: Replica) -> None:
+        self.entries: deque[Entry] = deque()
+        self.size_bytes = 0
+        self.arrived = asyncio.Event()
+        self.newest: Span | None = None  # of the last applied entry, even if that did not fit
+        self._replica = replica
+
+    def on_changes(self, changes: Changes) -> None:
+        state = changes.state
+        if state.schema < schemas.ARCHIVE or not state.incarnation:
+            return
+        if self._replica.engine.cluster_incarnation not in ("", state.incarnation):
+            return  # This is a backup's state, and the restored cluster has not begun.
+        last, shard = self.newest, self._replica.config.shard_id
+        if changes.is_resync:
+            start = state.index, state.time_ms
+        elif last is not None and last.incarnation == state.incarnation:
+            start = last.to_index, last.to_ms
+        else:
+            start = 0, state.time_ms if state.jobs or state.restored else 0
+        span = Span(shard, state.incarnation, start[0], state.index, start[1], state.time_ms)
+        self.newest = span
+        if self.size_bytes < BUFFER_BYTES:
+            self._append(span, *(((), ()) if changes.is_resync else (state.ended, state.edits)))
+
+    def remove(self, count: int) -> None:
+        """Forgets the oldest entries, which have been written."""
+        for _ in range(count):
+            last = self.entries.popleft()
+            self.size_bytes -= last.size_bytes
+        if self.newest is not None and last.span.to_index != self.newest.to_index:
+            self.mark_position()
+
+    def mark_position(self) -> None:
+        """Adds an empty span, which shows where a gap ends even if no further entry comes."""
+        if not self.entries and (newest := self.newest) is not None:
+            self._append(replace(newest, from_index=newest.to_index, from_ms=newest.to_ms), (), ())
+
+    def _append(self, span: Span, runs: Sequence[Run], edits: Sequence[Edit]) -> None:
+        size = RECORD_BYTES + _runs_bytes(runs) + sum(map(_edit_bytes, edits))
+        source = source_of(self._replica.state, span.shard)
+        self.entries.append(
+            Entry(span, source, runs, edits, size, self._replica.clock.elapsed_ms())
+        )
+        self.size_bytes += size
+        self.arrived.set()
+
+
+def source_of(state: State, shard: int) -> Source:
+    return Source(shard, state.restored.time_ms if state.restored else 0)
+
+
+def _runs_bytes(runs: Sequence[Run]) -> int:
+    size, stage, origin = RECORD_BYTES * len(runs), None, None
+    for run in runs:
+        size += len(run.result)
+        if run.origin is not origin:
+            origin = run.origin
+            size += origin.input_bytes
+        if run.stage is not stage:
+            stage = run.stage
+            size += len(stage.checkpoint)
+            for attempt in stage.attempts:
+                size += RECORD_BYTES + len(attempt.details) + len(attempt.error_message)
+    return size
+
+
+def _edit_bytes(edit: Edit) -> int:
+    return sum(RECORD_BYTES + len(job.payload) for job in edit.jobs)
+
+
+async def batches(entries: Sequence[Entry], time_slice: TimeSlice) -> AsyncIterator[Batch]:
+    """Encodes the entries' records. The last batch has their spans."""
+    batch, size = Batch(), 0
+    for entry in entries:
+        for part in _parts(entry):
+            if size >= BATCH_BYTES:
+                yield batch
+                batch, size = Batch(), 0
+            if isinstance(part, Definition):
+                batch.definitions.append(part)
+                size += len(part.record)
+            else:
+                if not batch.runs or batch.runs[-1].source != entry.source:
+                    batch.runs.append(RunGroup(entry.source, []))
+                batch.runs[-1].records.extend(part)
+                size += sum(map(len, part))
+            if time_slice.expired():
+                await time_slice.pause()
+    batch.spans = spans.merged(entry.span for entry in entries)
+    yield batch
+
+
+def _parts(entry: Entry) -> Iterator[Definition | list[bytes]]:
+    for jobs, before, actor in entry.edits:
+        if before is not None:  # It may be older than the archive, or lie in a gap.
+            yield _definition(replace(entry.source, is_imported=True), before)
+        author = (actor.principal, actor.action) if actor else ()
+        yield from (_definition(entry.source, job, *author) for job in jobs)
+    for start in range(0, len(entry.runs), STEPS_PER_CHECK):
+        yield list(map(_encode, entry.runs[start : start + STEPS_PER_CHECK]))
+
+
+def _definition(source: Source, job: Job, *author: str) -> Definition:
+    return Definition(source, _encode(job), job.update_time_ms, *author)

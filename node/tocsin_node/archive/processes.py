@@ -1,0 +1,108 @@
+"""Runs functions on the archive's database, in child processes that start on first use."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Callable
+from multiprocessing.connection import Connection, Pipe
+from pathlib import Path
+from typing import Any, Protocol, TypeVar, cast
+
+from tocsin_node.archive.database import Database
+from tocsin_node.archive.records import Unavailable
+from tocsin_node.runtime.threads import in_own_thread
+
+CALL_TIMEOUT_S = 60.0  # a process that takes longer is killed
+
+_T = TypeVar("_T")
+
+
+class Runner(Protocol):
+    async def call(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Returns `function(database, *arguments)`. Raises Unavailable."""
+
+    async def close(self) -> None: ...
+
+
+class Inline:
+    """Runs calls on the event loop, for nodes on virtual time."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def call(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        return self._database.run(function, *arguments)
+
+    async def close(self) -> None:
+        self._database.close()
+
+
+class Pool:
+    """Up to `count` processes, each of which runs one call at a time."""
+
+    def __init__(self, folder: Path, *, count: int, niceness: int = 0) -> None:
+        self._children = [_Child(folder, niceness) for _ in range(count)]
+        self._idle: asyncio.LifoQueue[_Child] = asyncio.LifoQueue()
+        for child in self._children:
+            self._idle.put_nowait(child)
+
+    async def call(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        child = await self._idle.get()
+        watchdog = asyncio.get_running_loop().call_later(CALL_TIMEOUT_S, child.kill)
+
+        def release(_: object) -> None:
+            watchdog.cancel()
+            self._idle.put_nowait(child)
+
+        # The child stays busy until it answers, even if the caller has given up.
+        answer = in_own_thread(lambda: child.call(function, *arguments))
+        answer.add_done_callback(release)
+        if isinstance(result := await asyncio.shield(answer), Unavailable):
+            raise result
+        return cast("_T", result)
+
+    async def close(self) -> None:
+        for child in self._children:
+            child.is_closed = True
+            child.kill()
+        for _ in self._children:
+            await in_own_thread((await self._idle.get()).reap)
+
+
+class _Child:
+    """One process. `call` and `reap` block, so they run in a thread."""
+
+    def __init__(self, folder: Path, niceness: int) -> None:
+        self.is_closed = False
+        self._command = sys.executable, "-P", "-m", __package__, str(folder), str(niceness)
+        self._running: tuple[subprocess.Popen[bytes], Connection] | None = None
+
+    def call(self, *request: object) -> object:
+        """Returns the answer, or an `Unavailable`."""
+        try:
+            if self._running is None or self._running[0].poll() is not None:
+                self.reap()
+                own, other = Pipe()
+                with other:  # In its own group, it outlasts a Ctrl-C until the node has flushed.
+                    process = subprocess.Popen(self._command, stdin=other.fileno(), process_group=0)
+                self._running = process, own
+            if self.is_closed:
+                return Unavailable("the node is stopping")
+            self._running[1].send(request)
+            return self._running[1].recv()
+        except (EOFError, OSError) as error:
+            self.reap()
+            return Unavailable(f"its process failed: {str(error) or 'it ended without an answer'}")
+
+    def kill(self) -> None:
+        if running := self._running:
+            running[0].kill()
+
+    def reap(self) -> None:
+        if self._running is not None:
+            self.kill()
+            self._running[0].wait()
+            self._running[1].close()
+            self._running = None

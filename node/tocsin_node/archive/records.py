@@ -1,0 +1,113 @@
+"""The values and errors that pass between a node, its archive's processes and its peers."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+from tocsin_node.core.model import Job, Record, Run
+
+BATCH_BYTES = 2 * 1024**2  # a write or an answer ends with the record that reaches this size
+
+decode_run = msgspec.msgpack.Decoder(Run).decode
+decode_job = msgspec.msgpack.Decoder(Job).decode
+
+
+class Unavailable(Exception):
+    """The archive cannot do this now. The message is the reason, and holds no user's data."""
+
+
+class TimedOut(Unavailable):
+    """A query reached its time limit."""
+
+
+class Rows(NamedTuple):
+    rows: list[tuple[Any, ...]]
+    is_cut: bool = False  # they reached `BATCH_BYTES`, so more may match
+
+
+class Coverage(NamedTuple):
+    """The times since which nothing is missing, except within `gaps`. 0 is the cluster's start."""
+
+    runs_since_ms: int
+    definitions_since_ms: int
+    gaps: list[tuple[int, int]]
+
+
+class Span(Record, frozen=True):
+    """The entries of one log after `from_index`, up to and including `to_index`."""
+
+    shard: int
+    incarnation: str
+    from_index: int
+    to_index: int
+    from_ms: int  # 0: the log had no jobs before the span
+    to_ms: int
+    is_imported: bool = False  # what memory still held from before the span has been written
+
+    @property
+    def log(self) -> tuple[int, str]:
+        return self.shard, self.incarnation
+
+
+class Source(Record, frozen=True):
+    """Where a record was taken from."""
+
+    shard: int = 0
+    restore_ms: int = 0  # the time of the cluster's latest restore until then
+    is_imported: bool = False  # from memory, which may have lost outputs, and not from its entry
+
+
+class RunGroup(Record, frozen=True):
+    source: Source
+    records: list[bytes]  # each an encoded `Run`
+
+
+class Definition(Record, frozen=True):
+    source: Source
+    record: bytes  # an encoded `Job`
+    time_ms: int
+    principal: str = ""
+    action: str = ""
+
+
+class Floor(Record, frozen=True):
+    """The time up to which a limit has removed a namespace's rows. "" stands for every one."""
+
+    table: str
+    namespace: str
+    time_ms: int
+
+
+class Batch(msgspec.Struct, array_like=True):
+    """One transaction. A span goes with or after the last of its records."""
+
+    runs: list[RunGroup] = []
+    definitions: list[Definition] = []
+    spans: list[Span] = []
+    floors: list[Floor] = []
+
+
+class Contents(msgspec.Struct, frozen=True, array_like=True):
+    spans: list[Span] = []  # by shard and time
+    floors: list[Floor] = []
+    size_bytes: int = 0
+    file: str = ""  # a random id, which changes when the file is replaced
+    set_aside: str = ""  # the path of a file that is no longer used
+
+
+class Cursor(Record, frozen=True):
+    """A position among one shard's rows up to `to_ms`: first the definitions, then the runs."""
+
+    shard: int
+    from_ms: int
+    to_ms: int
+    in_runs: bool = False
+    after: tuple[int, str, int] | None = None  # time, namespace and row id
+    file: str = ""  # the id of the file that the position refers to
+
+
+class Page(Record, frozen=True):
+    batch: Batch
+    following: Cursor | None

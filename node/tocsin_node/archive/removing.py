@@ -1,0 +1,123 @@
+"""Removes what was deleted, offboarded or is beyond the limits, in short transactions."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from tocsin_node.archive import reading
+from tocsin_node.archive.database import Database
+from tocsin_node.archive.records import Floor
+from tocsin_node.archive.writing import mark_gone, raise_floor
+from tocsin_node.core.sharding import HOME
+
+STEP_ROWS = 2_000
+STEPS_PER_LIMIT = 100  # one step for the size limit removes at most this fraction of it
+_AGES_FROM = {"runs": "end_ms", "definitions": "replaced_ms"}
+
+
+def leave_other_cluster(database: Database, incarnation: str) -> None:
+    """Sets aside another cluster's file. Only for a cluster that has never been restored."""
+    held = reading.held_spans(database)
+    if any(span.shard == HOME and span.incarnation != incarnation for span in held):
+        database.set_aside()
+
+
+def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:
+    """Does one step, and returns whether another is needed."""
+    with database.transaction() as sql:
+        if _sweep(sql) or _expire(sql, oldest_ms):
+            return True
+        if database.size_bytes() > size_bytes and _evict(sql, size_bytes // STEPS_PER_LIMIT):
+            return True
+    if database.value("PRAGMA freelist_count") < STEP_ROWS:
+        return False
+    database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
+    return True
+
+
+def _sweep(sql: sqlite3.Connection) -> bool:
+    left = STEP_ROWS
+    jobs = sql.execute("SELECT job, uid, time_ms FROM gone WHERE is_swept = 0 LIMIT ?", (left,))
+    for job, uid, time_ms in jobs.fetchall():
+        left -= sql.execute(
+            "DELETE FROM runs WHERE rowid IN "
+            "(SELECT rowid FROM runs WHERE job = ? AND uid = ? AND restore_ms <= ? LIMIT ?)",
+            (job, uid, time_ms, left),
+        ).rowcount
+        if not left:
+            break
+        sql.execute("UPDATE gone SET is_swept = 1 WHERE job = ? AND uid = ?", (job, uid))
+        left -= 1
+    return left < STEP_ROWS
+
+
+def _expire(sql: sqlite3.Connection, oldest_ms: int) -> bool:
+    for table, column in _AGES_FROM.items():
+        old = f"SELECT rowid FROM {table} WHERE {column} <= ? LIMIT {STEP_ROWS}"  # noqa: S608
+        if sql.execute(f"DELETE FROM {table} WHERE rowid IN ({old})", (oldest_ms,)).rowcount:  # noqa: S608
+            for each in _AGES_FROM:
+                raise_floor(sql, Floor(each, "", oldest_ms))
+            sql.execute("DELETE FROM gone WHERE is_swept = 1 AND time_ms <= ?", (oldest_ms,))
+            sql.execute("DELETE FROM usage WHERE bytes = 0 AND floor_ms < ?", (oldest_ms,))
+            return True
+    return False
+
+
+def _evict(sql: sqlite3.Connection, size_bytes: int) -> bool:
+    """Removes the oldest runs, or replaced definitions, of the namespace that has the most."""
+    largest = "SELECT kind, namespace FROM usage WHERE bytes > 0 ORDER BY bytes DESC LIMIT 1"
+    if (found := sql.execute(largest).fetchone()) is None:
+        return False
+    table, namespace = found
+    oldest = sql.execute(
+        f"SELECT rowid, {_AGES_FROM[table]} AS time, length(record) "  # noqa: S608
+        f"FROM {table} INDEXED BY {table}_by_end "
+        f"WHERE time >= 0 AND namespace = ? ORDER BY time LIMIT {STEP_ROWS}",
+        (namespace,),
+    ).fetchall()
+    for row, time_ms, length in oldest:
+        sql.execute(f"DELETE FROM {table} WHERE rowid = ?", (row,))  # noqa: S608
+        size_bytes -= length
+        if size_bytes <= 0 or row == oldest[-1][0]:
+            raise_floor(sql, Floor(table, namespace, time_ms))
+            break
+    return bool(oldest)
+
+
+def current_jobs(database: Database, after: str) -> list[tuple[str, int, int, int]]:
+    """The name, uid, shard and time of the next definitions that the file regards as current."""
+    return database.sql.execute(
+        "SELECT job, uid, shard, time_ms FROM definitions "
+        "WHERE job > ? AND replaced_ms ISNULL ORDER BY job LIMIT ?",
+        (after, STEP_ROWS),
+    ).fetchall()
+
+
+def end_jobs(database: Database, jobs: list[tuple[str, int]], time_ms: int) -> None:
+    """Ends jobs that no longer existed at `time_ms`, and whose deletion is not in the file."""
+    with database.transaction() as sql:
+        for job, uid in jobs:
+            sql.execute(
+                "UPDATE definitions SET replaced_ms = max(time_ms, ?) "
+                "WHERE job = ? AND uid = ? AND replaced_ms ISNULL",
+                (time_ms, job, uid),
+            )
+            mark_gone(sql, job, uid, time_ms)
+
+
+def offboard(database: Database, namespace: str, time_ms: int) -> bool:
+    """Removes definitions of deleted jobs that were created by then. True if more may be left."""
+    with database.transaction() as sql:
+        return sql.execute(_OFFBOARD, (namespace, time_ms, STEP_ROWS)).rowcount == STEP_ROWS
+
+
+# "0" is the character after "/".
+_OFFBOARD = """
+DELETE FROM definitions WHERE rowid IN (
+    SELECT rowid FROM definitions AS old
+    WHERE job > ?1 || '/' AND job < ?1 || '0' AND create_ms <= ?2 AND (
+        SELECT uid != old.uid OR replaced_ms NOTNULL FROM definitions
+        WHERE job = old.job ORDER BY time_ms DESC, version DESC LIMIT 1
+    ) LIMIT ?3
+)
+"""

@@ -1,0 +1,173 @@
+"""Fills the archive's gaps from peers and from memory, and applies deletions and limits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from tocsin_node.archive import feed, removing, spans
+from tocsin_node.archive.archive import Archive
+from tocsin_node.archive.records import Contents, Cursor, Page, Span, Unavailable
+from tocsin_node.core.model import namespace_of
+from tocsin_node.core.sharding import HOME
+from tocsin_node.core.store.state import Edit
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import keep_running
+
+PAUSE_S = 2.0
+ASK_EVERY_MS = 30_000
+COMPARE_EVERY_MS = 3_600_000
+SHARD_SKEW_MS = 60_000  # the cluster times of two shards differ by less
+RUNS_AT_ONCE = 2_000
+
+log = logging.getLogger("tocsin_node.archive")
+
+
+class Members(Protocol):
+    """The archives of the other nodes. Calls raise Unavailable."""
+
+    def reachable(self) -> list[str]: ...
+
+    async def contents(self, member: str) -> Contents: ...
+
+    async def page(self, member: str, cursor: Cursor) -> Page: ...
+
+
+class Upkeep:
+    def __init__(self, replica: Replica, archive: Archive, members: Members) -> None:
+        self._replica, self._archive, self._members = replica, archive, members
+        self._shard = replica.config.shard_id
+        self._ask_ms = self._compare_ms = 0  # the elapsed times at which these are next due
+        self._offboarded: dict[str, int] = {}  # the marks that have been applied
+        self._imports_again = False
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        # Separately, so that the limits also hold during a long refill.
+        self._tasks = [
+            keep_running(lambda: self._repeat(self._fill), "refilling the archive"),
+            keep_running(lambda: self._repeat(self._trim), "trimming the archive"),
+        ]
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            await asyncio.sleep(PAUSE_S)
+            with contextlib.suppress(Unavailable):  # The feed's writes report a lasting problem.
+                await step()
+
+    async def _trim(self) -> None:
+        archive, limits = self._archive, self._replica.config.archive
+        await archive.refresh()
+        oldest_ms = self._replica.clock.now_ms() - limits.retention_ms
+        while await archive.change(removing.trim, oldest_ms, limits.size_bytes):
+            pass
+        marks, done = self._replica.state.access.offboarded, self._offboarded
+        if marks != done and await archive.flush(PAUSE_S):
+            marks = dict(marks)
+            async for part in TimeSlice(self._replica.clock).parts(marks.items()):
+                for name, time_ms in part:
+                    is_due = done.get(name) != time_ms
+                    while is_due and await archive.change(removing.offboard, name, time_ms):
+                        pass
+            done.clear()
+            done.update(marks)
+
+    async def _fill(self) -> None:
+        now_ms = self._replica.clock.elapsed_ms()
+        if self._newest(self._archive.contents) is None:
+            self._archive.mark_position()  # The file is new, and the log may be idle.
+            return
+        if await self._import() or now_ms >= self._ask_ms:
+            self._ask_ms = now_ms + ASK_EVERY_MS
+            for member in self._members.reachable():
+                try:
+                    await self._refill(member)
+                except Unavailable as error:
+                    log.debug("cannot refill the archive from %s: %s", member, error)
+        if now_ms >= self._compare_ms and await self._archive.flush(PAUSE_S):
+            await self._end_missing_jobs()
+            self._compare_ms, self._offboarded = now_ms + COMPARE_EVERY_MS, {}
+
+    def _newest(self, contents: Contents) -> Span | None:
+        own = self._shard, self._replica.state.incarnation
+        return next((span for span in reversed(contents.spans) if span.log == own), None)
+
+    async def _import(self) -> bool:
+        """Writes what memory holds from a new gap, before that is evicted. True if there is one."""
+        contents, state = self._archive.contents, self._replica.state
+        own = (span for span in contents.spans if span.log == (self._shard, state.incarnation))
+        new = [
+            span for span in own if span.from_ms and (self._imports_again or not span.is_imported)
+        ]
+        if not new or state.index < new[-1].from_index:
+            return False
+        # A restore can bring back a deleted job, whose runs were swept.
+        from_ms = spans.previous_end_ms(new[0], contents.spans) if new[0].from_index else 0
+        to_ms = new[-1].from_ms
+        source = replace(feed.source_of(state, self._shard), is_imported=True)
+        time_slice, runs = TimeSlice(self._replica.clock), []
+        async for part in time_slice.parts(list(state.runs.values()), RUNS_AT_ONCE):
+            runs += [run for run in part if from_ms <= (run.stage.end_time_ms or -1) <= to_ms]
+        entries = [feed.Entry(replace(span, is_imported=True), source, (), ()) for span in new]
+        entries[0] = entries[0]._replace(runs=runs, edits=[Edit(list(state.jobs.values()))])
+        await self._end_missing_jobs()
+        await self._archive.write_entries(entries, contents.file)
+        await self._archive.refresh()
+        self._compare_ms, self._imports_again = 0, False
+        return True
+
+    async def _refill(self, member: str) -> None:
+        theirs = await self._members.contents(member)
+        own = await self._archive.refresh()
+        if (newest := self._newest(own)) is None:
+            return
+        for span in theirs.spans:
+            is_removed = self._replica.state.sharding.shard(span.shard) is None
+            if self._shard != (HOME if is_removed else span.shard):
+                continue
+            for part in spans.lacking(span, own.spans):
+                if part.log == newest.log and part.from_index >= newest.to_index:
+                    continue  # The feed will bring these entries.
+                from_ms = part.from_ms
+                if part.from_index == span.from_index:  # also take what the peer imported
+                    from_ms = spans.previous_end_ms(span, theirs.spans)
+                start = Cursor(part.shard, from_ms, part.to_ms, file=theirs.file)
+                await self._copy(member, start, part, own.file)
+                # Edits from before a restore may have been undone, which only memory shows.
+                self._imports_again |= part.log != newest.log
+
+    async def _copy(self, member: str, cursor: Cursor | None, span: Span, file: str) -> None:
+        self._compare_ms = 0
+        while cursor is not None:
+            page = await self._members.page(member, cursor)
+            if (cursor := page.following) is None:
+                page.batch.spans = [span]
+            await self._archive.write(page.batch, file)
+        log.info("refilled the archive from %s, up to entry %d", member, span.to_index)
+
+    async def _end_missing_jobs(self) -> None:
+        """Finds the jobs that were deleted within a gap, or lost in a restore."""
+        archive, after = self._archive, ""
+        while rows := await archive.change(removing.current_jobs, after):
+            missing = [(job, uid) for job, uid, *row in rows if self._is_missing(job, uid, *row)]
+            if missing and (newest := self._newest(archive.contents)):
+                await archive.change(removing.end_jobs, missing, newest.from_ms or newest.to_ms)
+            after = rows[-1][0]
+
+    def _is_missing(self, name: str, uid: int, shard: int, time_ms: int) -> bool:
+        state = self._replica.state
+        if (job := state.job(name)) is not None and job.uid == uid:
+            return False
+        # The file can be ahead of this replica, and a namespace that has moved is not deleted.
+        is_applied = time_ms + (0 if shard == self._shard else SHARD_SKEW_MS) < state.time_ms
+        return is_applied and state.sharding.owns(namespace_of(name))
