@@ -152,3 +152,5 @@ ARGS_FILL_PARAMS = 8
 ENDS_BACKOFF = 8
 # Removing a namespace's policy left no mark, which the archive needs to keep teams apart.
 ARCHIVE = 8
+# A deleted job could only be created anew, without its anchor and its count of runs.
+RESTORED_JOBS = 8

@@ -96,11 +96,15 @@ def create_job(state: State, command: CreateJob) -> Result:
         payload=command.spec.payload,
         watch=alerts.begun(command.spec, now_ms=state.time_ms),
     )
-    if command.spec.start_paused:
+    if (old := command.restored) is not None:
+        job = replace(job, anchor_time_ms=old.anchor_time_ms, paused=True, pause_note=old.note)
+        job = alerts.done_if_ended(state, occurrences.planned(job, plan, run_count=old.run_count))
+        holds.set_pause(state, job.name, old.cause, hold=True)
+    elif command.spec.start_paused:
         job = replace(job, paused=True, pause_note=CREATED_PAUSED)
         holds.set_pause(state, job.name, PauseCause.CREATION, hold=True)
     _put_version(state, job)
-    if command.decisions:
+    if command.decisions or command.restored:
         begin_ledger(state, job.name, _first_decided_ms(command) - 1)
         run_count = occurrences.decide_each(state, job, command.decisions)
         job = occurrences.planned(job, command.plan, run_count=run_count)
@@ -123,7 +127,8 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
         return Rejected(Reason.JOB_HAS_ACTIVE_RUNS, f"job {command.name} was deleted, but {why}")
     if (refused := capacity.refusal(state, shares.JOBS, command.name)) is not None:
         return refused
-    if (refused := dependants.refusal(state, command.name, command.spec, None)) is not None:
+    before = command.spec if command.restored else None  # Its upstream jobs may return after it.
+    if (refused := dependants.refusal(state, command.name, command.spec, before)) is not None:
         return refused
     if (refused := notifications.refusal(state, command.name, command.spec)) is not None:
         return refused

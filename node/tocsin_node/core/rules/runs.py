@@ -539,7 +539,7 @@ def cannot_retry(
         return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
     if run.state is RunState.SUCCEEDED:
         return Reason.RUN_SUCCEEDED
-    if run.nominal_time_ms is not None and run.reason == LAPSED:
+    if run.nominal_time_ms is not None and (run.reason == LAPSED or run.stage.is_handled):
         return Reason.RUN_LAPSED
     queue = run.template.queue
     if not current_definition and anchors.use_refusal(state, namespace_of(name), queue):
@@ -650,6 +650,7 @@ def anew(state: State, run: Run) -> Run:
         timeout_stop_time_ms=0,
         timeout_stopped_ms=0,
         cancel_requested=False,
+        is_handled=False,
         reason="",
         end_time_ms=None,
         end_index=0,
@@ -718,7 +719,7 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         first_run_ended(state, run)
     if run.stage.state is _FAILED and run.job in state.dismissed:
         unrepaired.run_failed(state, run)
-    if state.dependants and not run.origin.only:
+    if state.dependants and not (run.origin.only or run.stage.is_handled):
         dependants.start(state, run)
     if state.subscriptions and counts:
         notifications.run_ended(state, run, streak)
