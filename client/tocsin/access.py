@@ -132,6 +132,7 @@ class Issuer:
     Attributes:
         workload: It signs for CI jobs or pods rather than people.
         problem: After a check, why the node cannot fetch its keys. Empty if it can.
+        ca: The certificates of its private authority, in PEM. Empty if it has none.
     """
 
     name: str
@@ -140,6 +141,7 @@ class Issuer:
     scopes: Sequence[str]
     workload: bool
     problem: str = ""
+    ca: str = ""
 
 
 @dataclass(frozen=True)
@@ -154,7 +156,11 @@ class AccessPolicy:
 
 @dataclass(frozen=True)
 class Identity:
-    """The caller. Without authentication, its name and token id are empty and its role is admin."""
+    """The caller. Without authentication, its name and token id are empty and its role is admin.
+
+    Attributes:
+        replace_time: When the token becomes due for replacement. None if it never expires.
+    """
 
     principal: Principal
     token_id: str
@@ -162,6 +168,7 @@ class Identity:
     namespaces: Sequence[NamespacePolicy]
     applied_index: int
     session: SignInSession | None = None
+    replace_time: datetime | None = None
 
 
 @dataclass(frozen=True)

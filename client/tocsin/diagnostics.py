@@ -90,6 +90,23 @@ class StateDigest:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ExpiringToken:
+    """A token that is in use and near its expiry.
+
+    Attributes:
+        id: The token's ID.
+        principal: The name of its principal.
+        expire_time: When it stops working.
+        use_time: Its last recorded use, which can be an hour before the last one. None if unknown.
+    """
+
+    id: str
+    principal: str
+    expire_time: datetime
+    use_time: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeDiagnostics:
     """The result of `Client.node_diagnostics`.
 
@@ -106,6 +123,10 @@ class NodeDiagnostics:
         state_digest: The node's part of the latest comparison of states, if there was one.
         web_faults: Why it cannot connect to a member's web port, by node ID. Needs a probe.
         root_admins_digest: A digest of its `auth.admins`. Empty without authentication.
+        expiring_tokens: The 100 that expire first. Needs a probe.
+        expiring_token_count: How many there are in all. Needs a probe.
+        records_backups: Whether backups are recorded, which needs log format 8.
+        backup_age: The time since the newest recorded backup. None if there is none.
         held_schema: Its `TOCSIN_HOLD_SCHEMA`, or 0 if that is not set.
     """
 
@@ -121,4 +142,8 @@ class NodeDiagnostics:
     state_digest: StateDigest | None = None
     web_faults: Mapping[str, str] = field(default_factory=dict)
     root_admins_digest: str = ""
+    expiring_tokens: tuple[ExpiringToken, ...] = ()
+    expiring_token_count: int = 0
+    records_backups: bool = False
+    backup_age: timedelta | None = None
     held_schema: int = 0

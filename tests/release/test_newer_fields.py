@@ -29,7 +29,7 @@ EXEMPT = {
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications ListStallsRequest.undone ListWorkersRequest.queue
+        ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.short_leases ListWorkersRequest.queue
     """,
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
@@ -46,6 +46,7 @@ EXEMPT = {
         TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
         TriggerJobLaterRequest.default_args
     """,
+    "without it, a sign-in gets only the roles of its ID token": "SignInRequest.access_token",
     "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """

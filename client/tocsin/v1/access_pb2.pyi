@@ -283,6 +283,7 @@ class WhoAmIResponse(_message.Message):
     NAMESPACES_FIELD_NUMBER: _builtins.int
     APPLIED_INDEX_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    REPLACE_TIME_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
     """Empty without authentication."""
     applied_index: _builtins.int
@@ -303,6 +304,10 @@ class WhoAmIResponse(_message.Message):
     def session(self) -> Global___SignInSession:
         """Set if SignIn opened the caller's session."""
 
+    @_builtins.property
+    def replace_time(self) -> _timestamp_pb2.Timestamp:
+        """When the token becomes due for replacement. Unset if it never expires."""
+
     def __init__(
         self,
         *,
@@ -312,10 +317,11 @@ class WhoAmIResponse(_message.Message):
         namespaces: _abc.Iterable[Global___NamespacePolicy] | None = ...,
         applied_index: _builtins.int = ...,
         session: Global___SignInSession | None = ...,
+        replace_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "principal", b"principal", "session", b"session"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "principal", b"principal", "replace_time", b"replace_time", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "expire_time", b"expire_time", "namespaces", b"namespaces", "principal", b"principal", "session", b"session", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "expire_time", b"expire_time", "namespaces", b"namespaces", "principal", b"principal", "replace_time", b"replace_time", "session", b"session", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -896,6 +902,7 @@ class Issuer(_message.Message):
     SCOPES_FIELD_NUMBER: _builtins.int
     WORKLOAD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Its name in the cluster file."""
     url: _builtins.str
@@ -906,6 +913,10 @@ class Issuer(_message.Message):
     """Whether it signs for CI jobs or pods rather than people."""
     problem: _builtins.str
     """Set with `check`: why this node cannot verify its tokens. Empty if it can."""
+    ca: _builtins.str
+    """The certificates in its `ca` file, in PEM. Empty for a workload's issuer, and if the file is
+    unreadable or has more than 64 KiB.
+    """
     @_builtins.property
     def scopes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The scopes that a sign-in requests."""
@@ -919,10 +930,11 @@ class Issuer(_message.Message):
         scopes: _abc.Iterable[_builtins.str] | None = ...,
         workload: _builtins.bool = ...,
         problem: _builtins.str = ...,
+        ca: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audience", b"audience", "name", b"name", "problem", b"problem", "scopes", b"scopes", "url", b"url", "workload", b"workload"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audience", b"audience", "ca", b"ca", "name", b"name", "problem", b"problem", "scopes", b"scopes", "url", b"url", "workload", b"workload"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -937,22 +949,28 @@ class SignInRequest(_message.Message):
     ID_TOKEN_FIELD_NUMBER: _builtins.int
     SHA256_FIELD_NUMBER: _builtins.int
     NONCE_SECRET_FIELD_NUMBER: _builtins.int
+    ACCESS_TOKEN_FIELD_NUMBER: _builtins.int
     id_token: _builtins.str
     """The ID token, of at most 32 KiB. It is never stored or logged."""
     sha256: _builtins.str
     """The hash of the session's new token, as in `Token`."""
     nonce_secret: _builtins.str
     """A secret whose SHA-256, in hexadecimal, is the token's `nonce` claim. Empty if it has none."""
+    access_token: _builtins.str
+    """The access token that came with the ID token, of at most 16 KiB. If the ID token lacks the groups
+    or the name, the leader asks the issuer's UserInfo endpoint. It is never stored or logged.
+    """
     def __init__(
         self,
         *,
         id_token: _builtins.str = ...,
         sha256: _builtins.str = ...,
         nonce_secret: _builtins.str = ...,
+        access_token: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id_token", b"id_token", "nonce_secret", b"nonce_secret", "sha256", b"sha256"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_token", b"access_token", "id_token", b"id_token", "nonce_secret", b"nonce_secret", "sha256", b"sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1125,6 +1125,10 @@ class GetDiagnosticsResponse(_message.Message):
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
     WEB_FAULTS_FIELD_NUMBER: _builtins.int
     ROOT_ADMINS_DIGEST_FIELD_NUMBER: _builtins.int
+    EXPIRING_TOKENS_FIELD_NUMBER: _builtins.int
+    EXPIRING_TOKEN_COUNT_FIELD_NUMBER: _builtins.int
+    RECORDS_BACKUPS_FIELD_NUMBER: _builtins.int
+    BACKUP_AGE_FIELD_NUMBER: _builtins.int
     HELD_SCHEMA_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The answering node."""
@@ -1138,6 +1142,10 @@ class GetDiagnosticsResponse(_message.Message):
     """The newest log format that it knows."""
     root_admins_digest: _builtins.str
     """A digest of the hashes in its `auth.admins`, for comparison between nodes. Empty without `auth:`."""
+    expiring_token_count: _builtins.int
+    """How many such tokens there are. 0 without `probe`."""
+    records_backups: _builtins.bool
+    """Whether backups are recorded, which they are in the home shard from log format 8."""
     held_schema: _builtins.int
     """Its `TOCSIN_HOLD_SCHEMA`; 0 if that is not set."""
     @_builtins.property
@@ -1164,6 +1172,14 @@ class GetDiagnosticsResponse(_message.Message):
     def web_faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Why it cannot connect to a member's web port, by node id. Empty without `probe`."""
 
+    @_builtins.property
+    def expiring_tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___ExpiringToken]:
+        """The tokens in use that are due for replacement: the 100 that expire first. Empty without `probe`."""
+
+    @_builtins.property
+    def backup_age(self) -> _duration_pb2.Duration:
+        """The time since the newest recorded backup. Unset if there is none."""
+
     def __init__(
         self,
         *,
@@ -1179,15 +1195,57 @@ class GetDiagnosticsResponse(_message.Message):
         state_digest: Global___StateDigest | None = ...,
         web_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         root_admins_digest: _builtins.str = ...,
+        expiring_tokens: _abc.Iterable[Global___ExpiringToken] | None = ...,
+        expiring_token_count: _builtins.int = ...,
+        records_backups: _builtins.bool = ...,
+        backup_age: _duration_pb2.Duration | None = ...,
         held_schema: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_age", b"backup_age", "disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "held_schema", b"held_schema", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "backup_age", b"backup_age", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "expiring_token_count", b"expiring_token_count", "expiring_tokens", b"expiring_tokens", "held_schema", b"held_schema", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "records_backups", b"records_backups", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetDiagnosticsResponse: _TypeAlias = GetDiagnosticsResponse  # noqa: Y015
+
+@_typing.final
+class ExpiringToken(_message.Message):
+    """A token that is in use and near its expiry."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    USE_TIME_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """As `Token.id`."""
+    principal: _builtins.str
+    """The name of its principal."""
+    @_builtins.property
+    def expire_time(self) -> _timestamp_pb2.Timestamp:
+        """When it stops working."""
+
+    @_builtins.property
+    def use_time(self) -> _timestamp_pb2.Timestamp:
+        """Its last recorded use, which can be an hour before the last one. Unset if that is unknown."""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        principal: _builtins.str = ...,
+        expire_time: _timestamp_pb2.Timestamp | None = ...,
+        use_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "use_time", b"use_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "id", b"id", "principal", b"principal", "use_time", b"use_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExpiringToken: _TypeAlias = ExpiringToken  # noqa: Y015
 
 @_typing.final
 class StateDigest(_message.Message):

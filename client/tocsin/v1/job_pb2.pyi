@@ -1113,6 +1113,7 @@ class ListStallsRequest(_message.Message):
     STALE_OK_FIELD_NUMBER: _builtins.int
     NOTIFICATIONS_FIELD_NUMBER: _builtins.int
     UNDONE_FIELD_NUMBER: _builtins.int
+    SHORT_LEASES_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1129,6 +1130,12 @@ class ListStallsRequest(_message.Message):
     `Job.dropped_run_count`), and `run_count` is that count. An older leader ignores this field.
     Default: false.
     """
+    short_leases: _builtins.bool
+    """Instead of stalls, list the jobs whose attempts a short outage of the cluster would stop: those
+    with a lease under 5 minutes, and a kept attempt that lasted 5 minutes or more. The kind is
+    `short_lease`, and the subject is their namespace. An older leader ignores this field.
+    Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1136,10 +1143,11 @@ class ListStallsRequest(_message.Message):
         stale_ok: _builtins.bool = ...,
         notifications: _builtins.bool = ...,
         undone: _builtins.bool = ...,
+        short_leases: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
