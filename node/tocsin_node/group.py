@@ -23,8 +23,10 @@ from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.late_events import LateEvents
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
+from tocsin_node.leader.paused_restore import safe_mode_ended
 from tocsin_node.leader.resumer import Resumer
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.start_deadlines import Deadlines
@@ -105,6 +107,15 @@ class RaftGroup:
             JobCleaner(self.replica),
             self.needs,
         )
+        own_work = (
+            *job_loops,
+            Resumer(self.replica, job_loops),
+            AlarmEvents(self.replica),
+            LateEvents(self.replica),
+            self.incidents,
+            BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+            Backfills(self.replica),
+        )
         self.leadership = Leadership(
             self.replica,
             fitness=self.fitness,
@@ -113,20 +124,21 @@ class RaftGroup:
                 # Before the ticker, so that a restored older backup catches up by today's rules.
                 self.upgrade,
                 self.leases,
-                *job_loops,
-                Resumer(self.replica, job_loops),
-                AlarmEvents(self.replica),
-                LateEvents(self.replica),
-                self.incidents,
-                BulkOperations(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
-                Backfills(self.replica),
+                *map(self.outside_safe_mode, own_work),
                 ByteLimitKeeper(self.replica),
                 self.zones,
-                SelfCheck(self.replica, self.leases, self.dispatcher, ticker),
+                self.outside_safe_mode(
+                    SelfCheck(self.replica, self.leases, self.dispatcher, ticker)
+                ),
             ),
             on_serving=on_serving,
             on_fatal=on_fatal,
         )
+
+    def outside_safe_mode(self, loop: LeaderLoop) -> LeaderLoop:
+        """Makes a loop wait while the cluster is in safe mode, and returns it."""
+        loop.waits_for = lambda: safe_mode_ended(self.replica)
+        return loop
 
     def _follow_voters(self) -> None:
         self.replica.clock.set_voters(self.engine.members.voters)

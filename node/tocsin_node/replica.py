@@ -505,10 +505,10 @@ def apply_payloads(
 ) -> list[list[Result]]:
     """Applies one log entry. Returns, for each operation, the results of its commands."""
     if len(payloads) == 1:
-        return [machine.apply_entry(state, index, stamp_ms, unpack(payloads[0]))]
+        return [_apply_entry(state, index, stamp_ms, unpack(payloads[0]))]
     unpacked = [unpack(payload) for payload in payloads]
     commands = [command for each in unpacked for command in each]
-    results = machine.apply_entry(state, index, stamp_ms, commands)
+    results = _apply_entry(state, index, stamp_ms, commands)
     shared: list[list[Result]] = []
     start = 0
     for each in unpacked:
@@ -516,3 +516,17 @@ def apply_payloads(
         shared.append(results[start:end])
         start = end
     return shared
+
+
+def _apply_entry(
+    state: State, index: int, stamp_ms: int, commands: Sequence[Command | Group]
+) -> list[Result]:
+    try:
+        return machine.apply_entry(state, index, stamp_ms, commands)
+    except Exception as error:
+        shard = f"{state.sharding.shard_id}:" if state.sharding.shard_id else ""
+        error.add_note(
+            "to recover, follow docs/operations/failed-entry.md, with: "
+            f"tocsin backup extract --before {shard}{index}"
+        )
+        raise

@@ -103,13 +103,14 @@ class MixedCluster(ProcessCluster):
     def __init__(self, scratch: Scratch, released: dict[str, str]) -> None:
         super().__init__(scratch)
         self._released = released
+        self.variables: dict[str, str] = {}  # for nodes of either release
 
     def start_node(self, node_id: str, *flags: str, released: bool) -> None:
         """Starts a node on its data folder, stopping it first if it is running."""
         if (process := self.scratch.processes.get(node_id)) is not None:
             process.terminate()
             process.wait(PATIENCE_S)
-        self.scratch.environment[node_id] = self._released if released else {}
+        self.scratch.environment[node_id] = (self._released if released else {}) | self.variables
         self.scratch.start_node(node_id, *flags)
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin.cli import _complete, _output
 from tocsin.cli._health import (
     EXIT_DEGRADED,
@@ -401,7 +402,10 @@ def _print_shards(settings: Settings) -> None:
 def _note_restore_pause(settings: Settings) -> None:
     with contextlib.suppress(ApiError), settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true", stale_ok=True)
-        if count := sum(each.paused_by is PauseCause.RESTORE for each in paused):
+        names = {each.name for each in paused if each.paused_by is PauseCause.RESTORE}
+        if SAFE_MODE_QUEUE in names:
+            click.echo("safe mode: no job fires or runs (tocsin cluster resume)")
+        elif count := len(names):
             click.echo(f"{_counted(count, 'queue')} paused by the restore (tocsin cluster resume)")
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from tocsin._display import with_later
+from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _handled, _output, _plan
 from tocsin.cli._json import as_json
@@ -130,6 +131,9 @@ def _earlier_pause(queue: Queue) -> tuple[datetime, str] | None:
 
 
 def _end_pause(client: Client, queue: Queue) -> str:
+    if queue.name == SAFE_MODE_QUEUE:
+        client.delete_queue(queue.name)
+        return "ended safe mode"
     if earlier := _earlier_pause(queue):
         until, note = earlier
         client.pause_queue(queue.name, note, until=until)
@@ -179,6 +183,9 @@ def _add_dependants(client: Client, waiting: Sequence[Waiting]) -> None:
 
 def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool) -> Iterator[str]:
     for queue in queues:
+        if queue.name == SAFE_MODE_QUEUE:
+            yield "end safe mode: schedules catch up, which adds runs that are not listed here"
+            continue
         earlier = _earlier_pause(queue)
         when = f" at {shown_instant(earlier[0])}, when its earlier pause ends" if earlier else ""
         count = with_later(queue.waiting_run_count, queue.deferred_run_count)

@@ -19,7 +19,7 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
 from tocsin_node.config import Config
 from tocsin_node.raft.errors import RaftError
-from tocsin_node.raft.storage.backup import starts_paused
+from tocsin_node.raft.storage.backup import SAFE_SUFFIX, starts_paused
 from tocsin_node.recovery import restore as restoring
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup import restore as sharded
@@ -40,6 +40,11 @@ SHOWN = 20  # in-flight runs listed in the text output
 )
 @click.option(
     "--paused", is_flag=True, help="Start with every queue paused, until tocsin cluster resume."
+)
+@click.option(
+    "--safe-mode",
+    is_flag=True,
+    help="As --paused, and also stop schedules and the leader's other work on jobs.",
 )
 @click.option(
     "--floor",
@@ -79,6 +84,7 @@ def restore(
     backup: Path,
     node: str,
     paused: bool,
+    safe_mode: bool,
     floor: int,
     at: int | None,
     incarnation: str,
@@ -111,7 +117,15 @@ def restore(
         raise click.UsageError(f"{settings.cluster_file} has no node {node!r}; it lists {known}")
     wanted = config.node_ids if node == ALL else [node]
     plan, shards = _make(
-        config, wanted, backup, without, floor=floor, at=at, incarnation=incarnation, paused=paused
+        config,
+        wanted,
+        backup,
+        without,
+        floor=floor,
+        at=at,
+        incarnation=incarnation,
+        paused=paused,
+        safe_mode=safe_mode,
     )
     made = {node_id: config.node_data_dir(node_id) for node_id in wanted}
     hosts = {
@@ -144,6 +158,7 @@ def restore(
             "incarnation": plan.incarnation,
             "folders": {node_id: str(folder) for node_id, folder in made.items()},
             "paused": starts_paused(plan.incarnation),
+            "safeMode": plan.incarnation.endswith(SAFE_SUFFIX),
             "inFlightRuns": list(plan.in_flight),
             **(_shards_json(shards) if shards else {}),
         },
@@ -242,7 +257,12 @@ def _tell(
             click.echo(f"  {_output.safe(name)}")
         if len(plan.in_flight) > SHOWN:
             click.echo("  and more: tocsin cluster status -o json, once the cluster is up")
-    if starts_paused(plan.incarnation):
+    if plan.incarnation.endswith(SAFE_SUFFIX):
+        click.echo(
+            "the cluster starts in safe mode; pause or delete the job at fault, then run: "
+            "tocsin cluster resume"
+        )
+    elif starts_paused(plan.incarnation):
         click.echo("dispatch starts paused; once the nodes are up, run: tocsin cluster resume")
     if missing:
         _output.note(f"copy {plan.backup} from this machine to the others; no other file will do")

@@ -135,6 +135,7 @@ from tocsin_node.core.rules import (
     bulk,
     calendars,
     checks,
+    describe,
     eviction,
     handled,
     hosts,
@@ -203,18 +204,25 @@ def apply_entry(
     state.begin_entry(index, stamp_ms)
     results: list[Result] = []
     for command in commands:
-        if isinstance(command, Group):
-            rule = _GROUP_HANDLERS[type(command)]
-            if sharding.shards:
-                results += ownership.apply_group(state, command, rule)
+        try:
+            if isinstance(command, Group):
+                rule = _GROUP_HANDLERS[type(command)]
+                if sharding.shards:
+                    results += ownership.apply_group(state, command, rule)
+                else:
+                    results += rule(state, command)
+            elif sharding.shards and (refused := _shard_refusal(state, command)) is not None:
+                results.append(refused)
+            elif (key := getattr(command, "request", None)) is not None and key.actor is not None:
+                results.append(
+                    access_log.apply_as(state, key.actor, command, _HANDLERS[type(command)])
+                )
             else:
-                results += rule(state, command)
-        elif sharding.shards and (refused := _shard_refusal(state, command)) is not None:
-            results.append(refused)
-        elif (key := getattr(command, "request", None)) is not None and key.actor is not None:
-            results.append(access_log.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
-        else:
-            results.append(_HANDLERS[type(command)](state, command))
+                results.append(_HANDLERS[type(command)](state, command))
+        except Exception as error:
+            what = describe.summary(describe.kind(command), describe.subjects(state, command))
+            error.add_note(f"the command is {what}")
+            raise
     eviction.evict_runs(state)
     eviction.evict_outputs(state)
     if state.schema >= schemas.FENCES_EXPIRE_EACH_ENTRY:

@@ -14,7 +14,7 @@ from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
 from tocsin_node.leader.loop import LeaderLoop
-from tocsin_node.leader.paused_restore import pause_queues
+from tocsin_node.leader.paused_restore import in_safe_mode, pause_queues
 from tocsin_node.raft.engine import (
     EngineStopped,
     LeaderEvent,
@@ -173,6 +173,8 @@ class Leadership:
             return
         self._running_term = term
         log.info("node %s serves as leader of term %d", self.node_id, term)
+        if in_safe_mode(self._replica.state):
+            log.warning("safe mode: no job fires or runs until tocsin cluster resume")
 
     async def _found_shard(self) -> None:
         """Writes a new shard's id to its Raft log, before the shard serves requests.

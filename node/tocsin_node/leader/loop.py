@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from tocsin_node.raft.errors import RaftError
@@ -37,6 +37,7 @@ class LeaderLoop(ABC):
         self._wake = Wake()
         self._tasks = Tasks(self._wake if wake_after_task else None)
         self._loop: asyncio.Task[None] | None = None  # None while stopped
+        self.waits_for: Callable[[], Awaitable[None]] | None = None  # before a term's first pass
 
     def start(self, term: int) -> None:
         assert self._loop is None, f"{self._name}: term {term} started before the last one stopped"
@@ -80,6 +81,8 @@ class LeaderLoop(ABC):
         """Releases what the term used, after the loop and its tasks have ended."""
 
     async def _run(self) -> None:
+        if self.waits_for is not None:
+            await self.waits_for()
         while True:
             try:
                 await self._pass()

@@ -1,4 +1,8 @@
-"""Pauses every queue in use before a restored cluster dispatches anything."""
+"""Pauses every queue in use before a restored cluster dispatches anything.
+
+In safe mode, the leader's own work waits too. That mode is stored as the pause of one more queue,
+so it needs no particular schema, and reaches every shard with the other queue settings.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,12 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin_node.core.command import PauseGate, RequestKey
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits, utc_text
 from tocsin_node.core.store.state import State
+from tocsin_node.raft.storage.backup import SAFE_SUFFIX
 from tocsin_node.replica import Replica
 
 # The note on each queue that is paused after a restore. Clients before 0.5.0, and backups from
@@ -17,6 +23,17 @@ from tocsin_node.replica import Replica
 PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 SCANNED_AT_ONCE = 2_000
 PAUSED_AT_ONCE = 200
+SAFE_MODE_LOOK_S = 0.1
+
+
+def in_safe_mode(state: State) -> bool:
+    gate = state.gates.get((ScopeKind.QUEUE, SAFE_MODE_QUEUE))
+    return state.restored is not None and gate is not None and gate.paused
+
+
+async def safe_mode_ended(replica: Replica) -> None:
+    while in_safe_mode(replica.state):  # noqa: ASYNC110 -- rare, so polling is enough
+        await asyncio.sleep(SAFE_MODE_LOOK_S)
 
 
 async def pause_queues(replica: Replica) -> None:
@@ -32,12 +49,16 @@ async def pause_queues(replica: Replica) -> None:
     while part := list(islice(queues, SCANNED_AT_ONCE)):
         used.update(part)
         await asyncio.sleep(0)
-    commands = pause_commands(state, used)
+    commands = pause_commands(state, used, replica.engine.cluster_incarnation)
     while batch := list(islice(commands, PAUSED_AT_ONCE)):
         await replica.execute_many(batch, reserved=True)
 
 
-def pause_commands(state: State, queues: Iterable[str]) -> Iterator[PauseGate]:
+def pause_commands(
+    state: State, queues: Iterable[str], incarnation: str = ""
+) -> Iterator[PauseGate]:
+    if incarnation.endswith(SAFE_SUFFIX):
+        queues = {*queues, SAFE_MODE_QUEUE}
     for name in sorted(queues):
         if note := _note(state.gates.get((ScopeKind.QUEUE, name))):
             pause = PauseGate(

@@ -37,5 +37,10 @@ def apply_commands(apply: ApplyFn, index: int, entry: bytes) -> Sequence[object]
     except Exception as error:
         # Raise ApplyFailed to stop the node. PySyncObj on its own would retry the entry forever.
         sha256 = hashlib.sha256(entry).hexdigest()
-        raise ApplyFailed(index, sha256, f"{type(error).__name__}: {error}") from error
+        raise ApplyFailed(index, sha256, reason_of(error)) from error
     return results
+
+
+def reason_of(error: Exception) -> str:
+    """An exception of the state machine, with the notes that name its command and the remedy."""
+    return "; ".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,13 +14,14 @@ import msgspec
 from tocsin._platform.files import sync_folder
 from tocsin_node.core.snapshot import capture, restore_chunks
 from tocsin_node.core.store.state import State
-from tocsin_node.raft.entries import commands_of
+from tocsin_node.raft.entries import commands_of, reason_of
 from tocsin_node.raft.errors import JournalDamaged, RaftError, SnapshotDamaged
 from tocsin_node.raft.storage import datadir
 from tocsin_node.raft.storage.disk import READ_ONLY
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
+from tocsin_node.recovery import failed_entry
 from tocsin_node.replica import apply_payloads
 
 
@@ -29,6 +30,8 @@ class BackupError(ValueError):
 
 
 ERRORS = (BackupError, RaftError, OSError)
+
+OnLeftOut = Callable[[Iterable[failed_entry.LeftOut]], object]
 
 
 @dataclass(frozen=True)
@@ -70,11 +73,15 @@ def check(file: Path) -> Contents:
     )
 
 
-def extract(folder: Path, file: Path) -> list[str]:
+def extract(folder: Path, file: Path, before: int = 0, on_left_out: OnLeftOut = list) -> list[str]:
     """Writes the folder's newest valid snapshot and its whole log to `file`, atomically.
 
     A node does not store its commit index, so the last entries may never have been committed.
     They are included, because they may equally have been acknowledged.
+
+    Args:
+        before: if not 0, the index of the first entry to leave out.
+        on_left_out: called with the commands of that entry, and of each later one.
 
     Returns:
         Warnings for the operator.
@@ -93,18 +100,31 @@ def extract(folder: Path, file: Path) -> list[str]:
             if identity.get(word)
         ]
         store = SnapshotStore(Path(temporary), cluster_id=identity["cluster_id"], disk=READ_ONLY)
-        state, last = _newest_snapshot(store, folder / datadir.SNAPSHOTS_NAME, warnings)
+        state, last = _newest_snapshot(store, folder / datadir.SNAPSHOTS_NAME, warnings, before)
+        failing = None
         for entry, index, term in _entries(folder / datadir.JOURNAL_NAME, Path(temporary), last):
             try:
+                if index == before:
+                    failing = entry
+                if 0 < before <= index:
+                    on_left_out(failed_entry.left_out(state, index, entry))
+                    continue
                 if (batch := commands_of(entry)) is not None:
                     apply_payloads(state, index, *batch)
             except Exception as error:
-                raise BackupError(f"entry {index} cannot be applied: {error}") from error
+                raise BackupError(f"entry {index} cannot be applied: {reason_of(error)}") from error
             last = Base(index, term)
+        if before and failing is None:
+            # A node that is behind would also lack acknowledged writes.
+            raise BackupError(f"{folder} has no entry {before}; use a node that logged the failure")
         if last is None or not state.index:
             raise BackupError(f"{folder} has never stored any state")
         store.write(last, capture(state).chunks()).path.replace(file)
         sync_folder(file.parent)
+        if failing is not None:
+            warnings += failed_entry.failures(state, before, failing)
+            del state  # before it is loaded again
+            warnings += failed_entry.restore_failures(load_state(store, store.inspect(file)))
     return warnings
 
 
@@ -123,12 +143,13 @@ def load_state(store: SnapshotStore, snapshot: Snapshot) -> State:
 
 
 def _newest_snapshot(
-    store: SnapshotStore, folder: Path, warnings: list[str]
+    store: SnapshotStore, folder: Path, warnings: list[str], before: int
 ) -> tuple[State, Base | None]:
     for path in sorted(folder.glob("*.snap"), reverse=True):
         try:
             found = store.inspect(path)
-            return load_state(store, found), found.base
+            if not before or found.at < before:
+                return load_state(store, found), found.base
         except (SnapshotDamaged, OSError) as error:
             warnings.append(f"{error}; using the log before it")
     return State(), None

@@ -13,6 +13,7 @@ from itertools import islice
 from pathlib import Path
 
 from tocsin._durable import make_folder
+from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
@@ -65,12 +66,14 @@ def plan(
     at: int | None = None,
     incarnation: str = "",
     paused: bool = False,
+    safe_mode: bool = False,
 ) -> Plan:
     """Verifies the whole backup, and chooses the first index and incarnation if they are not given.
 
     Args:
         node_ids: the nodes to restore. If one was just restored in the same way, its values stay.
         paused: the cluster starts with dispatch paused.
+        safe_mode: its leaders also do no work of their own.
         floor: the log starts above this index at least.
         at, incarnation: the values that the restore of the first node chose.
 
@@ -87,9 +90,17 @@ def plan(
     if state.sharding.is_sharded:
         raise HasShards(f"{file} is one shard of a cluster")
     folders = {config.node_data_dir(node_id): node_id for node_id in node_ids}
-    start = plan_start(found, folders, floor=floor, at=at, incarnation=incarnation, paused=paused)
-    if paused:
-        check_pausable(state.gates, state.used_queues())
+    start = plan_start(
+        found,
+        folders,
+        floor=floor,
+        at=at,
+        incarnation=incarnation,
+        paused=paused,
+        safe_mode=safe_mode,
+    )
+    if paused or safe_mode:
+        check_pausable(state.gates, state.used_queues(), start.incarnation)
     held = (run.name for run in held_runs(store.read(found)))
     return replace(start, in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)), schema=state.schema)
 
@@ -110,9 +121,11 @@ def plan_start(
     at: int | None,
     incarnation: str,
     paused: bool,
+    safe_mode: bool = False,
 ) -> Plan:
     """The part of `plan` that needs no state. `folders` maps each folder to its node."""
     backup.check_incarnation(found, incarnation)
+    suffix = backup.SAFE_SUFFIX if safe_mode else backup.PAUSED_SUFFIX if paused else ""
     earlier = {
         folder.name: made
         for folder, node_id in folders.items()
@@ -125,7 +138,7 @@ def plan_start(
         repeats = (
             (index, name)
             for index, name in earlier.values()
-            if index >= lowest and backup.starts_paused(name) == paused
+            if index >= lowest and backup.suffix_of(name) == suffix
         )
         at, incarnation = next(repeats, (fresh, incarnation))
     elif at < max(found.at, floor):
@@ -133,14 +146,16 @@ def plan_start(
             f"the log cannot start at {at}: it must be at least {max(found.at, floor)}"
         )
     incarnation = incarnation or backup.new_incarnation(found)
-    if paused and not backup.starts_paused(incarnation):
-        incarnation += backup.PAUSED_SUFFIX
+    if not incarnation.endswith(suffix):
+        incarnation = incarnation.removesuffix(backup.PAUSED_SUFFIX) + suffix
     existing = {name for name, made in earlier.items() if made == (at, incarnation)}
     return Plan(found.path, found.at, at, incarnation, existing, set(earlier))
 
 
-def check_pausable(gates: Iterable[Scope], queues: Iterable[str]) -> None:
+def check_pausable(gates: Iterable[Scope], queues: Iterable[str], incarnation: str) -> None:
     """Raises ValueError if the queues cannot all be paused."""
+    if incarnation.endswith(backup.SAFE_SUFFIX):
+        queues = [*queues, SAFE_MODE_QUEUE]
     if len({*gates, *((ScopeKind.QUEUE, name) for name in queues)}) > GATES_MAX:
         raise ValueError(
             f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"

@@ -29,6 +29,7 @@ ENTRIES_PER_SECOND = 2**20
 # A suffix on the incarnation ID of a cluster that is restored with dispatch paused. Because it is
 # part of the ID, every node gets it, and nodes that disagree about it refuse each other.
 PAUSED_SUFFIX = "-paused"
+SAFE_SUFFIX = "-safe" + PAUSED_SUFFIX  # the same for safe mode, which also pauses dispatch
 
 
 def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
@@ -73,6 +74,11 @@ def starts_paused(incarnation: str) -> bool:
     return incarnation.endswith(PAUSED_SUFFIX)
 
 
+def suffix_of(incarnation: str) -> str:
+    """The end of an incarnation ID that says how the cluster starts; empty for a normal start."""
+    return next(filter(incarnation.endswith, (SAFE_SUFFIX, PAUSED_SUFFIX)), "")
+
+
 def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[int, str] | None:
     """Returns the first index and incarnation of a folder restored from this backup.
 
@@ -91,7 +97,7 @@ def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[i
 def check_incarnation(backup: Snapshot, incarnation: str) -> None:
     """Raises ValueError if the incarnation ID contains the fingerprint of a different backup."""
     expected = incarnation[12:24]
-    name = incarnation.removesuffix(PAUSED_SUFFIX)
+    name = incarnation.removesuffix(suffix_of(incarnation))
     if name == _with_checksum(name[:24]) and expected != fingerprint(backup):
         raise ValueError(
             f"{backup.path} is not the backup that incarnation {incarnation} was created from;"

@@ -27,6 +27,7 @@ from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules.sharding import halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.paused_restore import in_safe_mode
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.planning import pause_causes, planner
 from tocsin_node.replica import Replica
@@ -346,6 +347,11 @@ class JobWrites(ServiceBase):
                 silent=request.silent,
                 cause=recorded,
             )
+            # A plan that leaves the mark where it is. The occurrences after the mark are run or
+            # skipped when the job resumes.
+            plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
+            if not job.paused and in_safe_mode(state):  # Firing this job may stop the nodes.
+                return build(key, name, *seen, note, (), plan)
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
                 now_ms = self._planning_ms(job.spec)
@@ -360,9 +366,6 @@ class JobWrites(ServiceBase):
             stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
             if (kept, until_ms, request.silent) == stored and not (adds_hold or takes_over):
                 return Known(job)
-            # The job is already paused, so leave its mark where it is. The occurrences since the
-            # pause began are run or skipped when the job resumes.
-            plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
             return build(key, name, *seen, kept, (), plan)
 
         job = await self._change(decide, context, name=name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -59,15 +59,22 @@ def check(file: Path) -> Checked:
     return Checked(contents, parts, missing, () if missing else survey.settle().lost)
 
 
-def extract(folder: Path, file: Path) -> list[str]:
+def extract(
+    folder: Path, file: Path, before: Mapping[int, int], on_left_out: backups.OnLeftOut
+) -> list[str]:
     """As `backups.extract`, and includes the shards' folders next to a node's home folder.
 
-    A shard whose folder cannot be read is left out with a warning.
+    A shard whose folder cannot be read is left out with a warning. `before` is by shard.
     """
     home = folder.absolute() if folder.name not in ("", "..") else folder.resolve()
     others = shard_folders(home.parent, home.name)
+    if unknown := before.keys() - {HOME, *others}:
+        raise BackupError(
+            f"no directory of shard {min(unknown)} belongs to {folder}; give the node's own "
+            "directory, without .shard-N"
+        )
     if not others:
-        return backups.extract(folder, file)
+        return backups.extract(folder, file, before.get(HOME, 0), on_left_out)
     for each in (folder, *others.values()):
         backups.check_target(each, file)
     with tempfile.TemporaryDirectory(dir=file.parent, prefix=".extract-") as temporary:
@@ -76,7 +83,8 @@ def extract(folder: Path, file: Path) -> list[str]:
         for shard, each in {HOME: folder, **others}.items():
             path = Path(temporary) / str(shard)
             try:
-                warnings += [f"shard {shard}: {text}" for text in backups.extract(each, path)]
+                texts = backups.extract(each, path, before.get(shard, 0), on_left_out)
+                warnings += [f"shard {shard}: {text}" for text in texts]
                 (part,) = bundle.parts(path)
                 if found and part.store.cluster_id != found[HOME].store.cluster_id:
                     raise BackupError(f"{each} belongs to cluster {part.store.cluster_id}")
@@ -85,7 +93,7 @@ def extract(folder: Path, file: Path) -> list[str]:
                     raise BackupError(f"{each} holds the state of shard {named}")
                 found[shard] = part
             except backups.ERRORS as error:
-                if shard == HOME or isinstance(error, DataDirInUse):
+                if shard in (HOME, *before) or isinstance(error, DataDirInUse):
                     raise
                 warnings.append(f"shard {shard} is left out: {error}")
         bundle.write(file, found)

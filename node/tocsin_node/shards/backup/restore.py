@@ -74,7 +74,7 @@ def plan(
     }
     start = restore.plan_start(whole, targets, **options)
     if backup.starts_paused(start.incarnation):
-        restore.check_pausable(survey.gates, survey.queues)
+        restore.check_pausable(survey.gates, survey.queues, start.incarnation)
     start = dataclasses.replace(
         start,
         backup_index=survey.parts[HOME].part.snapshot.at,
@@ -99,7 +99,7 @@ def make(config: Config, node_ids: Sequence[str], decided: ShardedPlan) -> None:
         else:
             # Only home may pause a queue, and no shard may dispatch before the pause arrives.
             if backup.starts_paused(start.incarnation):
-                for command in pause_commands(state, decided.survey.queues):
+                for command in pause_commands(state, decided.survey.queues, start.incarnation):
                     pause_gate(state, command)
             home = editions.capture(state)
         for node_id in node_ids:

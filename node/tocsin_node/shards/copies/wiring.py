@@ -26,7 +26,7 @@ class Copies:
         self.receiver = Receiver(replica, peers) if replica.config.shard_id else None
         group.leadership.add(self.receiver or self._sender)
         if self.receiver is not None:
-            group.leadership.add(EventRelay(replica, peers, procedures))
+            group.leadership.add(group.outside_safe_mode(EventRelay(replica, peers, procedures)))
         pages = Pages(replica, None if self.receiver else self._sender.latest)
         procedures.add(READ_COPY, pages.read)
 
