@@ -70,10 +70,13 @@ class Cluster:
         probed: bool = False,
         secured: bool = False,
         web: bool = False,
+        metrics: bool = False,
     ) -> None:
         self.scratch = Scratch(folder, [f"n{number + 1}" for number in range(nodes)], settings)
         if web:
-            _add_web_addresses(self.scratch.config)
+            _add_addresses(self.scratch.config, "web")
+        if metrics:
+            _add_addresses(self.scratch.config, "http")
         if secured:
             self.scratch.credentials = secure_in_place(self.scratch.config)
         self.scratch.environment.update(dict.fromkeys(self.scratch.node_ids, COMPILED))
@@ -240,10 +243,10 @@ class Cluster:
         return time.time()
 
 
-def _add_web_addresses(config: Path) -> None:
+def _add_addresses(config: Path, key: str) -> None:
     text = config.read_text()
-    ports = (port for port in free_ports(3 * text.count(" api: ")) if f":{port}" not in text)
-    config.write_text(re.sub(" api: ", lambda _: f' web: "127.0.0.1:{next(ports)}", api: ', text))
+    ports = (port for port in free_ports(4 * text.count(" api: ")) if f":{port}" not in text)
+    config.write_text(re.sub(" api: ", lambda _: f' {key}: "127.0.0.1:{next(ports)}", api: ', text))
 
 
 def tree_cpu_s(pids: Mapping[str, int]) -> dict[str, float]:

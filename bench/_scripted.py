@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Collection, Iterable
 
 from bench._workload import NOTE, fails_first
-from tocsin._transport.channel import SessionStream
+from tocsin._transport.channel import SessionStream, StreamBroken
 from tocsin.v1 import worker_pb2
 from tocsin.worker._heartbeats import HEARTBEAT_EVERY, NAME_AFTER
 
@@ -31,9 +31,7 @@ async def serve(
         note: called with the run, token and due time of each success.
     """
     async with connecting:
-        stream = connect()
-        await stream.write(Frame(hello=hello))
-        await stream.read()
+        stream = await _admitted(connect, hello)
     outgoing: asyncio.Queue[Frame] = asyncio.Queue()
     outgoing.put_nowait(Frame(credit=worker_pb2.Credit(slots=hello.slots)))
     session = Session(outgoing.put_nowait, hello.slots, traits, note)
@@ -55,6 +53,20 @@ async def serve(
             for frame in received.several.frames or (received,):
                 session.receive(frame)
         raise ConnectionError(f"the node ended the session of {hello.worker_id}")
+
+
+async def _admitted(connect: Callable[[], SessionStream], hello: worker_pb2.Hello) -> SessionStream:
+    while True:
+        stream = connect()
+        try:
+            await stream.write(Frame(hello=hello))
+            await stream.read()
+            return stream
+        except StreamBroken as broken:
+            stream.cancel()
+            if broken.failure.reason != "OVERLOADED":
+                raise
+            await asyncio.sleep(broken.failure.retry_after)
 
 
 class Session:

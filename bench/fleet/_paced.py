@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bench.fleet._link import Link
 from bench.fleet._scripted import BEAT_S, LOOK_UP_S, SILENCE_S, Scripted, seconds
 from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
@@ -21,12 +22,19 @@ class Paced(Scripted):
     def _is_resting(self) -> bool:
         return self._pace is not None and not (self._held or self._unconfirmed or self._unreported)
 
+    def _turn_s(self) -> float:
+        return seconds(self._pace.return_after) if self._is_resting() else 0.0
+
+    async def _find_successor(self, silent: Link) -> None:
+        if not self._turn_s():
+            await super()._find_successor(silent)
+
     def _pause_s(self, failure: Failure, pause_s: float) -> float:
         self._failed_dials = 0 if self._is_welcomed else self._failed_dials + 1
         has_waited = self._is_welcomed and failure.code == "DEADLINE_EXCEEDED"
         is_due = self._failed_dials % DIALS_PER_RETURN == 0 and failure.reason != "OVERLOADED"
-        if self._is_resting() and is_due and not has_waited:
-            return max(pause_s, seconds(self._pace.return_after))
+        if self._turn_s() and is_due and not has_waited:
+            return max(pause_s, self._turn_s())
         return super()._pause_s(failure, pause_s)
 
     def _look_up(self) -> None:
@@ -58,8 +66,8 @@ class Paced(Scripted):
         super()._beat()
         if self._pace is None or {"_give_up", "_suspect"} & self._timers.keys():
             return
-        if self._is_resting():
-            self._after(SILENCE_S + seconds(self._pace.return_after), self._give_up)
+        if self._turn_s():
+            self._after(SILENCE_S + self._turn_s(), self._give_up)
         else:
             super()._expect_frame()
 

@@ -223,7 +223,7 @@ async def running(
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     with tempfile.TemporaryDirectory(prefix="tocsin-bench-", ignore_cleanup_errors=True) as folder:
-        cluster = _cluster.Cluster(Path(folder), 3, settings, secured=True, web=web)
+        cluster = _cluster.Cluster(Path(folder), 3, settings, secured=True, web=web, metrics=True)
         company = Company(cluster, teams, version)
         try:
             cluster.start()

@@ -37,7 +37,7 @@ from tocsin_node.raft.startup import StartFlag, check_start
 from tocsin_node.raft.storage.datadir import forget_refusal
 from tocsin_node.recovery import founding
 from tocsin_node.runlogs.membership import Membership
-from tocsin_node.runtime import gc_tuning
+from tocsin_node.runtime import gc_tuning, open_files
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED, EXIT_OK, EXIT_USAGE
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor
@@ -63,6 +63,7 @@ log = logging.getLogger("tocsin_node")
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs a node until it is told to stop; returns the exit code."""
     flags = _flags(argv)
+    open_files.raise_limit()
     shard_id, link = None, None
     if flags.shard:
         shard_id, link = flags.shard[0], SupervisorLink(*flags.shard[1:])
@@ -236,7 +237,10 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     monitor = LoopMonitor(
         HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
     )
+    files = open_files.OpenFiles(server.node.id)
+    server.group.replica.alarms.add("open_files", files.alarms)
     return [
+        keep_running(files.watch, "counting open files"),
         keep_running(monitor.run, "monitoring the event loop"),
         keep_running(
             lambda: gc_tuning.collect_periodically(lambda: server.group.leadership.leads),

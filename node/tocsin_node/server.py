@@ -35,6 +35,7 @@ from tocsin_node.raft.engine import (
     TlsRefused,
 )
 from tocsin_node.replica import Replica
+from tocsin_node.runtime import open_files
 from tocsin_node.runtime.listening import ALL_INTERFACES
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
 from tocsin_node.security.certs import CertificateError
@@ -155,7 +156,8 @@ class Server:
         certificates = self.certificates = self._load_certificates()
         self._peers.certificates = certificates
         # Register the services first, so that their derived data is built while the state loads.
-        api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
+        most = ("grpc.max_allowed_incoming_connections", open_files.connections_max())
+        api = grpc.aio.server(interceptors=[self.interceptor], options=(*SERVER_OPTIONS, most))
         self.register(api)
         self._peers.register(api)
         await self.group.engine.start(listen=self.node.listen_address("raft"))

@@ -13,6 +13,11 @@ def used_s() -> float:
     return time.process_time()
 
 
+def thread_used_s() -> float:
+    """CPU time of the calling thread."""
+    return time.thread_time()
+
+
 @contextlib.contextmanager
 def runnable_clock() -> Iterator[Callable[[], float]]:
     """Reads the total time that the calling thread has waited on a run queue, in seconds.

@@ -22,6 +22,7 @@ from tocsin._platform import cpu
 TICK_S = 0.05
 STALL_S = 0.2  # lag from which a warning is logged
 SAMPLE_S = 0.1
+BUSY_OVER_S = 2.0  # the time constant of the average in `LoopMonitor.busy`
 FRAMES_LOGGED = 6
 
 log = logging.getLogger("tocsin_node.loop_monitor")
@@ -40,6 +41,7 @@ class Usage(NamedTuple):
     cpu: float  # of all threads, since any of them can hold the interpreter lock
     runnable: float  # the loop's thread waited for a processor
     frozen: float  # the sampling thread did not run either
+    loop_cpu: float = 0.0  # of the loop's thread alone
 
     def cause(self) -> StallCause:
         host = max(self.runnable, self.frozen - self.cpu)
@@ -56,6 +58,9 @@ class LoopMonitor:
 
     Args:
         observe: called on each tick with the lag in seconds, and with its cause if it is a stall.
+
+    Attributes:
+        busy: the recent share of its time that the loop computed or waited for a processor.
     """
 
     def __init__(
@@ -65,6 +70,7 @@ class LoopMonitor:
     ) -> None:
         self._elapsed_ms = elapsed_ms
         self._observe = observe
+        self.busy = 0.0
         self._tick_s = self._elapsed_ms() / 1_000
         self._sampler = self._tick_s, 0.0  # when it last ran, and its total delay until then
         self._stacks: Counter[str] = Counter()  # sampled since the last tick
@@ -91,7 +97,7 @@ class LoopMonitor:
 
     def _usage(self, runnable_s: float) -> Usage:
         now_s = self._elapsed_ms() / 1_000
-        return Usage(now_s, cpu.used_s(), runnable_s, self._frozen_s(now_s))
+        return Usage(now_s, cpu.used_s(), runnable_s, self._frozen_s(now_s), cpu.thread_used_s())
 
     def _frozen_s(self, now_s: float) -> float:
         sampled_s, frozen_s = self._sampler
@@ -99,8 +105,10 @@ class LoopMonitor:
 
     def _report(self, before: Usage, now: Usage) -> None:
         lag_s, cause = max(0.0, now.wall - before.wall - TICK_S), None
+        used = Usage(*(new - old for new, old in zip(now, before, strict=True)))
+        busy_s = self.busy * BUSY_OVER_S + used.loop_cpu + used.runnable
+        self.busy = busy_s / (BUSY_OVER_S + used.wall)
         if lag_s >= STALL_S:
-            used = Usage(*(new - old for new, old in zip(now, before, strict=True)))
             cause = used.cause()
             stacks = self._stacks.copy().most_common(1)
             log.warning(

@@ -38,18 +38,27 @@ class NodeLimit:
     def total(self) -> int:
         return self._limit.held.total
 
-    @contextlib.contextmanager
-    def hold(self, holder: str, amount: int = 1) -> Iterator[None]:
+    def hold(self, holder: str, amount: int = 1) -> contextlib.AbstractContextManager[None]:
         """Uses `amount` of the limit until the `with` ends. Raises RequestError if it is full."""
+        if refusal := self.refusal(holder, amount):
+            raise refusal
+        return self.count(holder, amount)
+
+    def refusal(self, holder: str, amount: int = 1) -> RequestError | None:
         limit = self._limit
         quota = capacity.quota(self._replica.state, limit.resource, holder)
         if problem := limit.refusal(holder, amount, quota):
-            raise RequestError("OVERLOADED", problem, detail={"limit": limit.resource.name})
-        limit.held.add(holder, amount)
+            return RequestError("OVERLOADED", problem, detail={"limit": limit.resource.name})
+        return None
+
+    @contextlib.contextmanager
+    def count(self, holder: str, amount: int = 1) -> Iterator[None]:
+        """Like `hold`, but also beyond the limit."""
+        self._limit.held.add(holder, amount)
         try:
             yield
         finally:
-            limit.held.add(holder, -amount)
+            self._limit.held.add(holder, -amount)
 
     def _alarms(self) -> list[str]:
         return [self._limit.alarm()] if self._limit.is_full else []

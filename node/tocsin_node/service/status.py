@@ -38,6 +38,7 @@ DOMAIN = "tocsin.v1"
 # Retry delays that are suggested to clients.
 ELECTION_RETRY_MS = 200
 OVERLOAD_RETRY_MS = 1_000
+RETRY_AFTER_MS = "retry_after_ms"  # the key of `RequestError.detail` that overrides them
 # The largest error status sent. gRPC clients reject more than 8 KiB of metadata, and the other
 # headers need some of that.
 STATUS_BYTES_MAX = 7_000
@@ -75,7 +76,7 @@ def _bad_request(refusal: RequestError) -> list[Message]:
 def _retry_after(milliseconds: int) -> Details:
     def details(refusal: RequestError) -> list[Message]:
         retry = error_details_pb2.RetryInfo()
-        retry.retry_delay.FromMilliseconds(milliseconds)
+        retry.retry_delay.FromMilliseconds(int(refusal.detail.get(RETRY_AFTER_MS, milliseconds)))
         return [retry]
 
     return details

@@ -1,0 +1,52 @@
+"""The limit on open files. Each worker takes one, and Raft and the disk must never run out."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import resource
+
+RESERVED = 256  # for Raft's links, the journal, snapshots, metrics and calls to other nodes
+# What to ask for if the hard limit is infinite: Linux's default ceiling, and that of older macOS.
+CEILINGS = (1_048_576, 10_240)
+COUNT_EVERY_S = 10.0
+ALARM_SHARE = 0.9  # of `connections_max`
+
+
+def raise_limit() -> None:
+    """Raises this process's soft limit as far as it may."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (hard, *CEILINGS):
+        with contextlib.suppress(ValueError, OSError):
+            if 0 <= soft <= wanted:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                return
+
+
+def connections_max() -> int:
+    """How many connections the API port may accept."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit = soft if 0 <= soft < CEILINGS[0] else CEILINGS[0]
+    return limit - min(RESERVED, limit // 2)
+
+
+class OpenFiles:
+    """Raises an alarm shortly before the API port refuses connections."""
+
+    def __init__(self, node_id: str) -> None:
+        self._node_id, self._most, self._count = node_id, connections_max(), 0
+
+    async def watch(self) -> None:
+        while True:
+            with contextlib.suppress(OSError):
+                self._count = len(await asyncio.to_thread(os.listdir, "/dev/fd"))
+            await asyncio.sleep(COUNT_EVERY_S)
+
+    def alarms(self) -> list[str]:
+        if self._count < ALARM_SHARE * self._most:
+            return []
+        return [
+            f"node {self._node_id} is short of open files, and accepts at most {self._most:,} "
+            "connections; raise its hard limit (LimitNOFILE or ulimit -Hn) and restart it"
+        ]
