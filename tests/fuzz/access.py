@@ -72,4 +72,10 @@ def log_out(s):
     s.apply(s.pick(*commands))
 
 
-ACTIONS = {apply_access: 0.5, add_team_tokens: 0.5, log_in: 0.6, log_out: 0.5}
+def record_activity(s):
+    s = s.cluster.home
+    ids, times = (*s.some(s.state.access.tokens, 3), "gone"), (0, s.now_ms, s.now_ms + DAY_MS)
+    s.apply(c.RecordActivity(tuple((id_, s.pick(*times)) for id_ in ids), s.pick(*times)))
+
+
+ACTIONS = {apply_access: 0.5, add_team_tokens: 0.5, log_in: 0.6, log_out: 0.5, record_activity: 0.3}

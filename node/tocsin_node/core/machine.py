@@ -88,6 +88,7 @@ from tocsin_node.core.command import (
     RaiseAlert,
     RaiseOverdue,
     RecordAction,
+    RecordActivity,
     RecordOldWorkers,
     RelayEvents,
     Release,
@@ -273,6 +274,15 @@ def _set_byte_limits(state: State, command: SetByteLimits) -> Result:
     return Applied()
 
 
+def _record_activity(state: State, command: RecordActivity) -> Result:
+    uses = state.access.token_uses
+    for id_, time_ms in command.token_uses:
+        if (token := state.access.tokens.get(id_)) is not None and not token.parent:
+            uses[id_] = max(uses.get(id_, 0), min(time_ms, state.time_ms))
+    state.backup_time_ms = max(state.backup_time_ms, min(command.backup_time_ms, state.time_ms))
+    return Applied()
+
+
 def _begin_term(state: State, command: BeginTerm) -> Result:
     if command.term > state.term:  # otherwise this repeats an applied command
         state.begin_term(Term(command.term, state.index, state.time_ms, command.node_id))
@@ -383,6 +393,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SignIn: sign_ins.sign_in,
     EndSessions: sign_ins.end_sessions,
     RecordAction: lambda state, command: Applied(),
+    RecordActivity: _record_activity,
     AddShard: shards.add_shard,
     SetShardState: shards.set_shard_state,
     FoundShard: shards.found_shard,

@@ -150,6 +150,8 @@ SUCCESS_WHILE_FIRING = 8
 ARGS_FILL_PARAMS = 8
 # Rescheduling refused a run that waited for a retry.
 ENDS_BACKOFF = 8
+# Backups and the use of tokens were not recorded.
+RECORDS_ACTIVITY = 8
 # Removing a namespace's policy left no mark, which the archive needs to keep teams apart.
 ARCHIVE = 8
 # A deleted job could only be created anew, without its anchor and its count of runs.

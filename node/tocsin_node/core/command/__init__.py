@@ -119,6 +119,7 @@ from tocsin_node.core.command.shards import (
     KeepEvents,
     OpenQueue,
     PlaceNamespace,
+    RecordActivity,
     RecordOldWorkers,
     RelayEvents,
     ReportMove,
@@ -220,6 +221,7 @@ AnyCommand = (
     | OpenQueue
     | BeginExclusive
     | EndExclusive
+    | RecordActivity
     | BeginMove
     | ReportMove
     | BeginDeparture

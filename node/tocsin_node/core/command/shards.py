@@ -226,3 +226,12 @@ class DiscardArrival(ShardCommand, frozen=True, tag=166):
 
     epoch: int
     source: int
+
+
+class RecordActivity(ShardCommand, frozen=True, tag=66):
+    """Records in the home shard when tokens were used and a backup was taken. Times only rise."""
+
+    schema: ClassVar[int] = 8
+
+    token_uses: tuple[tuple[str, int], ...] = ()  # token ids and times
+    backup_time_ms: int = 0

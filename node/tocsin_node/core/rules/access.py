@@ -48,6 +48,14 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
     if (rejected := cannot_apply(state, command)) is not None:
         return rejected
     access, changes = state.access, plan(state, command)
+    if state.schema >= schemas.RECORDS_ACTIVITY:
+        for _, record, _ in changes:
+            if (
+                isinstance(record, Token)
+                and record.expire_time_ms
+                and record.id not in access.tokens
+            ):
+                access.token_uses[record.id] = 0
     for _, record, removed in changes:
         if isinstance(record, Binding):
             access.sign_ins.remove_binding(record.name)
@@ -353,6 +361,7 @@ def _drop_tokens(state: State, parents: Collection[str]) -> None:
     for token in list(tokens.values()):
         if token.parent in parents or (token.expire_time_ms and _is_stale(state, token)):
             del tokens[token.id]
+            state.access.token_uses.pop(token.id, None)
     state.access.changed_index = state.index
 
 

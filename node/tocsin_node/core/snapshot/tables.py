@@ -134,6 +134,10 @@ def _load_admin_evicted(state: State, sequence: int) -> None:
     state.access.admin_evicted_sequence = sequence
 
 
+def _load_backup_time(state: State, time_ms: int) -> None:
+    state.backup_time_ms = time_ms
+
+
 def _load_gate(state: State, gate: ScopeLimits) -> None:
     state.put_gate(gate)
 
@@ -373,6 +377,15 @@ TABLES = (
         tuple[str, tuple[int, ...]],
         lambda state: state.dismissed.items(),
         lambda state, row: state.dismissed.update([row]),
+    ),
+    Table(
+        "token_uses",
+        tuple[str, int],
+        lambda state: state.access.token_uses.items(),
+        lambda state, row: state.access.token_uses.update([row]),
+    ),
+    Table(
+        "backup_time", int, lambda state: filter(None, [state.backup_time_ms]), _load_backup_time
     ),
     Table(
         "offboarded",

@@ -74,6 +74,9 @@ class Access(AccessLog):
         self.enabled = False  # once access control is turned on, it stays on
         self.principals: dict[str, Principal] = {}
         self.tokens: dict[str, Token] = {}  # by id, oldest first
+        # When each token that expires was last used, or 0 if never. A token without an entry may
+        # have been used. Only the home shard has these.
+        self.token_uses: dict[str, int] = {}
         self.namespaces: dict[str, NamespacePolicy] = {}
         # When each namespace last lost its policy, oldest first. "" has the newest forgotten time.
         self.offboarded: dict[str, int] = {}

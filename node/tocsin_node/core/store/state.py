@@ -270,6 +270,7 @@ class State:
         self.reported: dict[str, tuple[str, ...]] = {}
         # The cluster's alarms by kind. They are kept only while a subscription watches alarms.
         self.alarms: dict[str, Alarm] = {}
+        self.backup_time_ms = 0  # of the newest recorded backup; only the home shard has it
         self.incidents = OpenIncidents()
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
         self.dropped_runs: dict[str, Dropped] = {}  # by job, the failed triggered runs that it lost
