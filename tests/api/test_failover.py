@@ -91,7 +91,7 @@ async def net(tmp_path, monkeypatch):
             monkeypatch.setattr(
                 module,
                 "open_channel",
-                lambda to, *tls, routes=routes: real(routes.get(to, to), *tls),
+                lambda to, *tls, routes=routes, **_: real(routes.get(to, to), *tls),
             )
         await create(cluster.stubs[await cluster.leader()], handler="work")
         yield network

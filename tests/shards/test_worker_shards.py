@@ -117,7 +117,9 @@ async def test_a_worker_that_reaches_only_one_port_serves_every_shard(tmp_path, 
         port = cluster.shards[1].config.api_addresses()
         way_in, closed = port[(await cluster.shards[1].followers())[0]], free_address()
         dial = _pool.open_channel
-        monkeypatch.setattr(_pool, "open_channel", lambda to: dial(to if to == way_in else closed))
+        monkeypatch.setattr(
+            _pool, "open_channel", lambda to, **_: dial(to if to == way_in else closed)
+        )
         async with Counting([way_in]) as counting:
             await until(lambda: sorted(counting.order) == ["s0", "s1"])
 

@@ -6,7 +6,9 @@ from tocsin.worker._connection import Connection
 
 def test_a_worker_redials_quickly_while_its_newest_leases_can_still_be_confirmed():
     now = 0.0
-    connection = Connection(SimpleNamespace(take_hint=lambda *_: None), lambda: now)
+    connection = Connection(
+        SimpleNamespace(take_hint=lambda *_: None), lambda: now, 0, lambda: True
+    )
     failure = Failure(node="n1", address="a:1", code="UNAVAILABLE", reason="NO_LEADER", message="")
     connection._welcomed = True
     connection.failed(failure)

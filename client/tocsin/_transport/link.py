@@ -157,6 +157,11 @@ class Link:
                 self._search.cancel()
                 self._search = None
 
+    def suspect(self) -> None:
+        """Treats every present wait as overdue."""
+        for wait in self._waits:
+            self._suspect(wait)
+
     def abandon(self) -> None:
         """Ends every present and future wait with Superseded."""
         self._superseded = True

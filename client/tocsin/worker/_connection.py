@@ -10,9 +10,11 @@ from typing import NamedTuple
 
 from tocsin import _convert
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken
+from tocsin._transport.link import SUSPECT_AFTER
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import CONFIRM_WITHIN
+from tocsin.worker._pace import Pace, woken
 
 log = logging.getLogger("tocsin.worker")
 
@@ -21,6 +23,8 @@ FIRST_FRAME_WITHIN = 3.0  # seconds to wait for a node's first frame after diall
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 # Seconds between two checks of deadlines, and so the longest that a passed deadline goes unnoticed.
 TICK = 0.25
+RESTING_TICK = 30.0  # replaces TICK in a paced session that has nothing to do
+DIALS_PER_TURN = 4  # after this many failed dials, an idle paced worker waits for its turn again
 # The longest pause between dials just after a stream has ended. Reconnecting quickly lets a new
 # leader confirm the leases that the worker was just assigned.
 URGENT_PAUSE_MAX = 0.2
@@ -44,11 +48,25 @@ class Handshake(NamedTuple):
 
 
 class Connection:
-    """Chooses which node to dial and when, and opens the stream. Keeps no state about leases."""
+    """Chooses which node to dial and when, and opens the stream. Keeps no state about leases.
 
-    def __init__(self, pool: Pool, clock: Callable[[], float], shard: int = HOME) -> None:
-        self.frame_time = clock()  # when the last frame arrived; the stream's reader updates it
-        self._pool = pool
+    Args:
+        is_idle: returns whether the session has no leases, attempts or reports.
+
+    Attributes:
+        pace: the leader's latest pace. It outlasts its stream, because it governs reconnecting.
+    """
+
+    def __init__(
+        self, pool: Pool, clock: Callable[[], float], shard: int, is_idle: Callable[[], bool]
+    ) -> None:
+        self.frame_time = clock()  # when the last frame arrived
+        self.pace: Pace | None = None
+        self._is_idle = is_idle
+        self._asked_time: float | None = None  # of the first heartbeat since the last frame
+        self._watch = asyncio.Event()  # wakes `watch_silence`
+        self._dials_left = 0  # before the next wait for this worker's turn
+        self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
@@ -81,6 +99,26 @@ class Connection:
         That process may belong to another shard, on which this session must not depend.
         """
         self._next_pool, pool.logs_leader = pool, False
+        self._watch.set()
+
+    def follow(self, pace: Pace | None) -> None:
+        if (pace is None) != (self.pace is None):
+            self._watch.set()
+        self.pace = pace
+        for pool in (self._first_pool, self._pool):
+            pool.follow_members(None if pace is None else pace.membership_index)
+
+    def heard(self) -> None:
+        self.frame_time, self._asked_time = self._clock(), None
+
+    def sent_heartbeat(self) -> None:
+        if self.pace is not None and self._asked_time is None:
+            self._asked_time = self._clock()
+            self._watch.set()
+
+    def _turn(self) -> float:
+        """The seconds by which this worker lets others reach a new leader first."""
+        return self.pace.return_after if self.pace is not None and self._is_idle() else 0.0
 
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
@@ -89,6 +127,9 @@ class Connection:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
         stream = self._pool.session(await self._pool.choose(self._avoid))
+        stream.suspects_silence = not self._turn()
+        if self.pace is not None:
+            hello.fleet_return.FromSeconds(round(self.pace.fleet_return))
         try:
             async with asyncio.timeout(FIRST_FRAME_WITHIN):
                 hello_sent = self._clock()
@@ -121,7 +162,8 @@ class Connection:
                 "unused hosts with: tocsin host remove NAME",
                 first.welcome.host_refusal,
             )
-        self.frame_time = self._clock()
+        self.heard()
+        self._dials_left = 0
         if self._pool.leader is None and not (self._is_pinned and self._relayed_to):
             self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node], stream.node)
         return Handshake(stream, first.welcome, hello_sent)
@@ -142,8 +184,8 @@ class Connection:
             if not self._suspended:
                 log.warning("waiting: %s", failure.message)
             self._suspended = self._warned = True
-        elif (
-            self._clock() - self._disconnected_since > WARN_DISCONNECTED_AFTER and not self._warned
+        elif not self._warned and (
+            self._clock() - self._disconnected_since > WARN_DISCONNECTED_AFTER + self._turn()
         ):
             self._warned = True
             asked = ", ".join(dict.fromkeys(self._pool.nodes.values()))
@@ -161,6 +203,11 @@ class Connection:
                 log.warning("shard %d rejects this worker: %s", self._shard, failure.summary())
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again)
+        if self._turn() and failure.reason != "OVERLOADED":
+            self._dials_left -= 1
+            if self._dials_left <= 0:
+                self._dials_left = DIALS_PER_TURN
+                return max(again.pause, self._turn())
         just_left = self._left is not None and self._clock() - self._left[0] < CONFIRM_WITHIN
         if just_left and failure.code == "UNAVAILABLE":
             return min(again.pause, URGENT_PAUSE_MAX)
@@ -189,19 +236,38 @@ class Connection:
         the leader can be reached directly. If this process was itself suspended, the session first
         gets a second to read the frames that arrived meanwhile.
         """
-        before = self._clock()
+        patient_until = 0.0
         while True:
+            before = self._clock()
             await asyncio.sleep(TICK)
             now = self._clock()
             if now - before > 4 * TICK:
                 self.frame_time = max(self.frame_time, now - SILENCE_MAX + 4 * TICK)
-            before = now
-            if now - self.frame_time > SILENCE_MAX:
-                return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
-            if reason := stream.unneeded_relay():
+                patient_until = now + 4 * TICK
+            since = self.frame_time if self.pace is None else self._asked_time
+            silence = 0.0 if since is None or now < patient_until else now - since
+            if reason := self._reason_to_leave(stream, silence):
+                self._dials_left = DIALS_PER_TURN + 1  # dial at once
                 return reason
-            if self._relayed_to and self._has_direct_way(stream):
-                return stream.failure("UNAVAILABLE", "trying the shard's own port")
+            if self.pace is None:
+                continue
+            if silence >= SUSPECT_AFTER and not self._turn():
+                stream.suspect()
+            elif since is None:
+                for pool in (self._first_pool, self._pool):
+                    await pool.close_unused()
+                if self.pace is not None and self._asked_time is None:
+                    await woken(self._watch, RESTING_TICK)
+
+    def _reason_to_leave(self, stream: SessionStream, silence: float) -> Failure | None:
+        # An idle worker waits for its turn on the old stream, since the leader may only be slow.
+        if silence > SILENCE_MAX + self._turn():
+            return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
+        if reason := stream.unneeded_relay():
+            return reason
+        if self._relayed_to and self._has_direct_way(stream):
+            return stream.failure("UNAVAILABLE", "trying the shard's own port")
+        return None
 
     def _has_direct_way(self, stream: SessionStream) -> bool:
         """Whether a relayed stream of a sharded cluster may be replaced with a direct one."""

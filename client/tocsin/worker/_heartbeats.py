@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from tocsin import _convert
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease, LeaseTable
+from tocsin.worker._pace import Pace
 from tocsin.worker._reports import put_lease
 
 # The longest time between two heartbeats, in seconds. The protocol requires each side to send a
-# frame at least once a second.
+# frame at least once a second, unless the session is paced.
 HEARTBEAT_EVERY = 0.8
+# A paced session renews its leases after this fraction of the shortest, and at least this often in
+# seconds. That is half of the time after which the leader writes their silence to the Raft log.
+LEASED_FRACTION = 1 / 12
+LEASED_EVERY_MAX = 2.5
 # Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
 # heartbeat, whose acknowledgement also confirms the lease.
 NAME_AFTER = 0.25
@@ -31,9 +36,11 @@ class Heartbeats:
     """Schedules and builds the heartbeats of one stream to the leader."""
 
     def __init__(self, table: LeaseTable) -> None:
+        self.pace: Pace | None = None
         self._table = table
         self._new = deque(table.held())  # leases assigned since the previous heartbeat
         self._every = HEARTBEAT_EVERY
+        self._shortest = 0.0  # at most the duration of the shortest lease
         # Seconds until a heartbeat lists a new lease. It stays 0 if the leader sends no Confirmed
         # frames, because only an acknowledged heartbeat can then confirm the lease.
         self._name_after = 0.0
@@ -41,21 +48,34 @@ class Heartbeats:
         self._regular_time = -math.inf
         self._any_time = -math.inf
 
-    def welcomed(self, welcome: worker_pb2.Welcome) -> None:
+    def welcomed(self, welcome: worker_pb2.Welcome, hello_sent: float) -> None:
+        if welcome.HasField("pace"):
+            self._regular_time = hello_sent
         interval = _convert.seconds(welcome.heartbeat_interval)
         self._every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
         self._name_after = NAME_AFTER if welcome.sends_confirmations else 0.0
 
-    def assigned(self, leases: Iterable[Lease]) -> None:
+    def assigned(self, leases: Sequence[Lease]) -> None:
+        """Records new leases, which have the same duration."""
         self._new.extend(leases)
+        if leases:
+            self._shortest = min(self._shortest, leases[0].duration)
 
     def hurry(self) -> None:
         """Makes the regular heartbeat due now."""
         self._regular_time = -math.inf
 
+    def _regular_due(self) -> float:
+        if self.pace is None:
+            return self._regular_time + self._every
+        every = self.pace.interval
+        if self._table:
+            every = min(every, self._shortest * LEASED_FRACTION, LEASED_EVERY_MAX)
+        return self._regular_time + max(every, self._every)
+
     def due(self) -> float:
         """Returns when the next heartbeat is due. An unconfirmed lease can make it due early."""
-        due, new = self._regular_time + self._every, self._new
+        due, new = self._regular_due(), self._new
         while new:
             if _awaits_confirmation(new[0]):
                 return min(due, max(self._any_time, new[0].received) + self._name_after)
@@ -73,9 +93,10 @@ class Heartbeats:
         self._any_time = now
         named = list(filter(_awaits_confirmation, self._new))
         self._new.clear()
-        if now >= self._regular_time + self._every:
-            self._regular_time = now
-            named = [lease for lease in self._table.held() if _needs_renewal(lease, now)]
+        if now >= self._regular_due():
+            self._regular_time, held = now, self._table.held()
+            self._shortest = min((lease.duration for lease in held), default=math.inf)
+            named = [lease for lease in held if _needs_renewal(lease, now)]
         elif not named:
             return None
         self._seq += 1

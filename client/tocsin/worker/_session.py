@@ -28,9 +28,10 @@ from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Assignment
 from tocsin.worker._checkpoints import Checkpoints
-from tocsin.worker._connection import HOME, TICK, Connection
+from tocsin.worker._connection import HOME, RESTING_TICK, TICK, Connection
 from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
+from tocsin.worker._pace import pace_of, woken
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
 from tocsin.worker._sharing import Share
@@ -115,7 +116,7 @@ class Session:
         self._worker = worker
         self._shard = shard
         self._closed = False
-        self._connection = Connection(pool, clock, shard)
+        self._connection = Connection(pool, clock, shard, self._is_idle)
         self._identity = identity
         self._start = start
         self._lifetime = lifetime
@@ -143,6 +144,7 @@ class Session:
         # the leader to acknowledge its reports.
         self._drained_since: float | None = None
         self._wake = asyncio.Event()
+        self._rest: asyncio.Event | None = None  # while `_watch_deadlines` waits for this event
         self._awake = clock()  # when the loop last ran, to detect stalls
         self._awake_monotonic = time.monotonic()
         self._begin_stream()
@@ -283,6 +285,8 @@ class Session:
         return taken
 
     def credit_changed(self) -> None:
+        if self.share.silent and self._connection.pace is not None:
+            self._heartbeats.hurry()  # no keepalive will show that the shard is alive
         self._wake_if_due()
 
     def start_if_waiting(self) -> None:
@@ -315,8 +319,7 @@ class Session:
         """Waits before dialling again. Returns early if the drain completes."""
         until = self._clock() + seconds
         while not self._is_done() and (left := until - self._clock()) > 0:
-            self._wake.clear()
-            await self._woken(min(left, TICK))
+            await woken(self._wake, min(left, self.tick()))
 
     async def _run_stream(self) -> Failure | None:
         """Opens a stream to the leader and serves it until it ends.
@@ -397,6 +400,7 @@ class Session:
             reads_columns=True,
             reads_confirmations=True,
             reads_shards=True,
+            reads_pace=True,
             features=FEATURES,
             forgotten_token=self._forgotten_token,
         )
@@ -423,7 +427,10 @@ class Session:
         self, hello: worker_pb2.Hello, welcome: worker_pb2.Welcome, hello_sent: float
     ) -> None:
         self.welcomes += 1
-        self._heartbeats.welcomed(welcome)
+        self._heartbeats.welcomed(welcome, hello_sent)
+        self._take_pace(welcome)
+        if self.stopping.attempts or self._worker.stuck_count():
+            self._heartbeats.hurry()
         self._reports.welcomed(welcome)
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
@@ -464,14 +471,16 @@ class Session:
 
     async def _read(self, stream: SessionStream) -> Failure | None:
         while True:
+            stream.suspects_silence = self._connection.pace is None
             frame = await stream.read()
             if frame is None:
                 return stream.failure("UNAVAILABLE", "the node ended the session")
             self._notice_stall()
-            self._connection.frame_time = self._clock()
+            self._connection.heard()
             if frame.HasField("redirect"):
                 return self._connection.redirected(stream, frame)
             self._take(frame)
+            self._end_rest()
             if self.share.silent:
                 self.share.silent = False
                 self._worker.balance()
@@ -556,12 +565,22 @@ class Session:
 
     def _take_heartbeat_ack(self, ack: worker_pb2.HeartbeatAck) -> None:
         self.table.acknowledged(ack.seq)
+        if ack.seq:
+            self._take_pace(ack)
+        if ack.prompt:
+            self._heartbeat_at_once()
         for lease in ack.lost:
             self._lose(_key(lease))
         for cancel in ack.cancels:
             self._take_cancel(cancel)
         if self._unconfirmed:
             self._start_confirmed()
+
+    def _take_pace(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
+        pace = self._heartbeats.pace = pace_of(answer)
+        if pace is not None or self._connection.pace is not None:
+            self._connection.follow(pace)
+            self.wake_up()
 
     def _take_cancel(self, cancel: worker_pb2.Cancel) -> None:
         key = _key(cancel.lease)
@@ -633,11 +652,10 @@ class Session:
                 self._worker.wake_up()  # so that the other shards' sessions close their streams too
                 await stream.finish()
                 return None
-            self._wake.clear()
             now = self._clock()
-            within = min(TICK, max(0.0, self._next_due() - now))
+            within = min(self.tick(), max(0.0, self._next_due() - now))
             self._writer_wake_time = now + within
-            await self._woken(within)
+            await woken(self._wake, within)
             self._writer_wake_time = float("-inf")
 
     def _next_frame(self) -> worker_pb2.SessionRequest | None:
@@ -653,6 +671,7 @@ class Session:
             if heartbeat is not None:
                 self.stopping.describe(heartbeat, now)
                 heartbeat.stuck = self._worker.stuck_count()
+                self._connection.sent_heartbeat()
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
             if self._reports.uses_groups and self._credit != self._current_credit():
@@ -768,7 +787,7 @@ class Session:
     def _notice_stall(self) -> None:
         """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
         now = self._clock()
-        if now - self._awake > STALL:
+        if now - self._awake > STALL and self._rest is None:
             self._log_stall(now)
             self._heartbeat_at_once()
         self._awake, self._awake_monotonic = now, time.monotonic()
@@ -941,6 +960,26 @@ class Session:
             self.find_stuck()
             left = self.table.next_check - self._clock()
             await asyncio.sleep(min(TICK, max(0.001, left)))
+            if self._may_rest():
+                self._rest = asyncio.Event()
+                await self._rest.wait()
+
+    def _is_idle(self) -> bool:
+        return not (self.table or self._running or self._unacknowledged)
+
+    def _may_rest(self) -> bool:
+        return self._connection.pace is not None and self._drain_reason is None and self._is_idle()
+
+    def _end_rest(self) -> None:
+        if self._rest is not None and not self._may_rest():
+            self._notice_stall()  # restarts its clock
+            self._rest.set()
+            self._rest = None
+            self._wake.set()
+
+    def tick(self) -> float:
+        """The longest that a timer of this session may sleep."""
+        return RESTING_TICK if self._may_rest() else TICK
 
     def _is_done(self) -> bool:
         return self._drain_reason is not None and self._worker.is_drained()
@@ -969,13 +1008,7 @@ class Session:
 
     def wake_up(self) -> None:
         self._wake.set()
-
-    async def _woken(self, within: float) -> None:
-        timer = asyncio.get_running_loop().call_later(within, self._wake.set)
-        try:
-            await self._wake.wait()
-        finally:
-            timer.cancel()
+        self._end_rest()
 
 
 def _key(lease: worker_pb2.Lease) -> Key:

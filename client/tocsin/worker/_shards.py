@@ -18,7 +18,7 @@ from tocsin._transport.channel import Router
 from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned
-from tocsin.worker._connection import HOME, TICK
+from tocsin.worker._connection import HOME, RESTING_TICK, TICK
 from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._recycling import Lifetime
@@ -210,7 +210,8 @@ class ShardSessions:
         for session, credit in zip(sessions, before, strict=True):
             if session.share.credit != credit:
                 session.credit_changed()
-        due = min(self.sharing.next_time, now + TICK)
+        is_resting = all(each.is_connected and each.tick() > TICK for each in sessions)
+        due = min(self.sharing.next_time, now + (RESTING_TICK if is_resting else TICK))
         if self._timer is None or due < self._timer_time:
             if self._timer is not None:
                 self._timer.cancel()

@@ -394,8 +394,8 @@ class Worker(Application):
         """
         require_real_threads()
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
-        logs, flush_s = Uploader(lambda: Router(nodes()), log_urls), FLUSH_S
-        session = self._open(lambda: Router(nodes()), logs=logs)
+        logs, flush_s = Uploader(lambda: Router(nodes(), pings_rarely=True), log_urls), FLUSH_S
+        session = self._open(lambda: Router(nodes(), pings_rarely=True), logs=logs)
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         thread = threading.Thread(
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True

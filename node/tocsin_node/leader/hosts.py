@@ -6,6 +6,7 @@ policy skips, merges or replaces it on that host.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Iterator
@@ -25,9 +26,10 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 # A host is marked absent once none of its workers has been connected for this long. The delay gives
-# workers time to reconnect after an election.
+# workers time to reconnect after an election. Paced and refused workers get longer; see `Returns`.
 GRACE_MS = 5_000
 PAUSE_MS = 50  # minimum sleep between passes, so that one pass handles a burst of changes
+HOSTS_PER_PAUSE = 500  # a pass reads the whole roster, so it rests `PAUSE_MS` per this many hosts
 BATCH_MAX = 250
 # When a full roster has room again, one pass asks at most this many of the refused workers to
 # reconnect, because they all compete for that room.
@@ -92,10 +94,12 @@ class Hosts(LeaderLoop):
         self.next_ms, time_slice = None, TimeSlice(clock)
         if clock.is_known and state.schema >= JoinHost.schema:
             self._begun_ms = self._begun_ms or clock.now_ms()
-            self._check_sessions()
+            await time_slice.run(self._check_sessions())
             changed = await self._check_roster(time_slice)
             if await self._check_lanes(time_slice) or changed:
                 return
+        if pauses := len(state.roster.hosts) // HOSTS_PER_PAUSE:
+            await asyncio.sleep(pauses * PAUSE_MS / 1_000)
         sleep_ms = SLEEP_MS_MAX if self.next_ms is None else self.next_ms - clock.now_ms()
         await self._wake.wait(max(PAUSE_MS, min(sleep_ms, SLEEP_MS_MAX)))
 
@@ -114,7 +118,7 @@ class Hosts(LeaderLoop):
             self._sessions.detach(session)
             session.stream.redirect()
 
-    def _check_sessions(self) -> None:
+    def _check_sessions(self) -> Iterator[None]:
         """Disconnects workers whose host the roster lacks or shows as absent.
 
         Those workers then reconnect, which records their host as present.
@@ -126,6 +130,7 @@ class Hosts(LeaderLoop):
                 if host is None or host.absent_since_ms or not session.has_joined:
                     self._sessions.detach(session)
                     session.stream.redirect()
+            yield
 
     async def _check_roster(self, time_slice: TimeSlice) -> bool:
         state, clock = self._replica.state, self._replica.clock
@@ -144,7 +149,7 @@ class Hosts(LeaderLoop):
                     due_ms = max(due_ms, host.absent_since_ms + absence_ms)
                 if due_ms > now_ms:
                     self._expect(due_ms)
-                else:
+                elif not self._sessions.returns.awaits_host(*key):
                     (gone if host.absent_since_ms else absent).append(key)
         self._unseen = unseen
         for keys, remove in (absent[:BATCH_MAX], False), (gone[:BATCH_MAX], True):
@@ -218,6 +223,8 @@ class Hosts(LeaderLoop):
             return host.absent_since_ms if host else 0
         is_early = self._replica.clock.now_ms() < self._begun_ms + GRACE_MS
         if is_early or key not in self._sessions.by_host or self._is_served(name, run):
+            return None
+        if self._sessions.returns.awaits_host(*key):
             return None
         return run.ready_time_ms  # the host is connected, but none of its workers can take the run
 

@@ -38,7 +38,7 @@ class Services:
             replica,
             slices,
             self.runs.sweeps,
-            lambda *route: dispatcher.sessions.serving(*route) if dispatcher.started else None,
+            dispatcher.serving,
             names=lambda: self.jobs.names(),  # noqa: PLW0108 - the job service is created next
         )
         self.jobs = JobService(

@@ -41,6 +41,6 @@ class Balancer:
         vars(_pool)["open_channel"] = self._open
         return self.address
 
-    def _open(self, address: str, ca: bytes, server_name: str) -> Any:
+    def _open(self, address: str, ca: bytes, server_name: str, **options: bool) -> Any:
         reached = address if address == self.address else f"127.0.0.1:{self.closed_port}"
-        return open_channel(reached, ca, server_name)
+        return open_channel(reached, ca, server_name, **options)

@@ -26,6 +26,8 @@ from tocsin.v1 import (
 )
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
+# For workers, which are many and notice silence themselves. Longer than any pause in a session.
+RARE_PING_MS = 120_000
 
 CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     ("grpc.keepalive_time_ms", 10_000),
@@ -77,13 +79,19 @@ class Stubs:
         )
 
 
-def open_channel(address: str, ca: bytes | None = None, server_name: str = "") -> grpc.aio.Channel:
+def open_channel(
+    address: str, ca: bytes | None = None, server_name: str = "", *, pings_rarely: bool = False
+) -> grpc.aio.Channel:
     """A channel to a node: TLS verified against the PEM bundle `ca`, or plaintext without one."""
     target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
+    options: dict[str, int | str] = dict(CHANNEL_OPTIONS)
+    if pings_rarely:
+        options["grpc.keepalive_time_ms"] = RARE_PING_MS
     if ca is None:
-        return grpc.aio.insecure_channel(target, options=CHANNEL_OPTIONS)
-    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", server_name or SERVER_NAME))
-    return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca), options=options)
+        return grpc.aio.insecure_channel(target, options=list(options.items()))
+    options["grpc.default_authority"] = server_name or SERVER_NAME
+    credentials = grpc.ssl_channel_credentials(ca)
+    return grpc.aio.secure_channel(target, credentials, options=list(options.items()))
 
 
 def quiet_poller(loop: asyncio.AbstractEventLoop) -> None:

@@ -82,6 +82,7 @@ class Caller:
         nodes: if `Nodes`, the source of the cluster ID and the credential file.
         uniform: the source of jitter, with the signature of `random.uniform`.
         dial: opens a channel to an address. None uses the network.
+        pings_rarely: for a caller that notices a silent node by itself.
     """
 
     is_queued = True  # False if `attempt` bounds the calls in flight
@@ -94,7 +95,9 @@ class Caller:
         uniform: Callable[[float, float], float] = random.uniform,
         dial: Callable[[str], grpc.aio.Channel] | None = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        pings_rarely: bool = False,
     ) -> None:
+        self._pings_rarely = pings_rarely
         self.cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
         self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
         self.uniform = uniform
@@ -112,7 +115,9 @@ class Caller:
         return (own.ca.encode(), own.server_name) if own else ()
 
     def open(self, address: str) -> grpc.aio.Channel:
-        return self.dial(address) if self.dial else open_channel(address, *self.trust())
+        if self.dial:
+            return self.dial(address)
+        return open_channel(address, *self.trust(), pings_rarely=self._pings_rarely)
 
     def attempt(
         self, pool: Pool, method: Any, request: Any, node: str, within: float, *, pinned: bool
@@ -190,6 +195,8 @@ class Pool:
         self._silent: set[str] = set()
         self._removed: set[str] = set()  # former members, which are tried last
         self._discovery: discovery.Discovery | None = None
+        self._members_index = 0  # the version of the member list that `discover` last read
+        self._current_index: int | None = None  # as last given to `follow_members`
         self._own_ports: Mapping[str, str] | None = None  # as last given to `follow`
 
     @property
@@ -333,9 +340,8 @@ class Pool:
         self._check_owner()
         if not self._own_ports:
             self._on_lost()
-        while unused := next((link for link in self._retired if not link.calls), None):
-            self._retired.remove(unused)
-            await unused.stubs.channel.close()
+        if self._retired:
+            await self._close_retired()
         patience = self._hint_time + HINT_CONNECT_WITHIN - time.monotonic()
         if self.leader is not None and patience > 0:
             link = self._link(self.leader)
@@ -417,6 +423,26 @@ class Pool:
             for link in links:
                 await link.stubs.channel.close()
 
+    async def close_unused(self) -> None:
+        """Closes the channels without calls, except the leader's. Each costs its node a socket."""
+        for node, link in list(self._links.items()):
+            if not link.calls and node != self.leader:
+                self._retire(node)
+        await self._close_retired()
+
+    async def _close_retired(self) -> None:
+        while unused := next((link for link in self._retired if not link.calls), None):
+            self._retired.remove(unused)
+            await unused.stubs.channel.close()
+
+    def follow_members(self, index: int | None) -> None:
+        """Polls for members only until their list has this version. None polls indefinitely."""
+        self._current_index = index
+
+    async def _poll_members(self) -> None:
+        if self._current_index != self._members_index:
+            await self.discover()
+
     def follow(self, endpoints: Pool, own_ports: Mapping[str, str] | None) -> None:
         """Adds the group's own ports, and the endpoints that forward to it if those are closed."""
         for name, address in endpoints.nodes.items():
@@ -475,7 +501,7 @@ class Pool:
             return
         finally:
             link.calls -= 1
-        self._removed = set(found.removed_ids)
+        self._removed, self._members_index = set(found.removed_ids), found.membership_index
         if not found.membership_index:
             return
         for name, address in found.api_addresses.items():
@@ -496,7 +522,7 @@ class Pool:
         # Only a secured cluster changes its members.
         has_token = self._caller.credentials and self._caller.token()
         if self._discovery is None and has_token and self._caller.dial is None:
-            self._discovery = discovery.Discovery(self.discover)
+            self._discovery = discovery.Discovery(self._poll_members)
         address = self.nodes[node]
         on_silence = self._fail_over if self._caller.dial is None else None
         return Link(node, address, Stubs(self._caller.open(address)), on_silence)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from tocsin._transport.channel._pool import Pool
 
 _RELAY = "tocsin-relay"
+_UNEXPECTED = 3_600.0  # seconds; longer than any stream stays silent
 
 _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
@@ -27,6 +28,7 @@ class Stream(Generic[_Req, _Resp]):
 
     def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
         self.node = node
+        self.suspects_silence = True  # if False, only `suspect` starts a search for another leader
         # A follower redirects the stream unless it is asked to relay it.
         self._relayed = pool.leader not in (None, node) and not pool.reaches_leader()
         self._pool = pool
@@ -40,7 +42,7 @@ class Stream(Generic[_Req, _Resp]):
     async def read(self) -> _Resp | None:
         """The next message; None when the node ended the stream. Raises StreamBroken."""
         try:
-            async with self._link.waiting():
+            async with self._link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
                 frame = await self._call.read()
         except (grpc.aio.AioRpcError, Superseded) as error:
             raise self._broken(error) from error
@@ -56,12 +58,16 @@ class Stream(Generic[_Req, _Resp]):
     async def write(self, frame: _Req) -> None:
         """Sends a message, waiting for flow control. Raises StreamBroken."""
         try:
-            async with self._link.waiting():
+            async with self._link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
                 await self._call.write(frame)
         except (grpc.aio.AioRpcError, Superseded) as error:
             raise self._broken(error) from error
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
+
+    def suspect(self) -> None:
+        """Searches for another leader until the next message arrives."""
+        self._link.suspect()
 
     def reaches_live_leader(self) -> bool:
         return self._link.is_live_leader()

@@ -10,7 +10,7 @@ Sessions are grouped by `Offer`: the queues, handlers and features that their wo
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING
 
 from tocsin_node.leader.dispatch.ready import SKIPS_MAX, Offer, ReadyOrder
@@ -70,10 +70,11 @@ class Backlogs:
         """
         self._offers.update(dict.fromkeys(candidates))
 
-    def report(self, ready: ReadyOrder) -> None:
+    def report(self, ready: ReadyOrder, postponed: Container[Offer]) -> None:
         """Tells workers that runs have begun to wait for them, or that none wait any longer.
 
-        Call this after the dispatcher has picked runs for the free slots.
+        Call this after the dispatcher has picked runs for the free slots. The runs of `postponed`
+        offers wait only for the answer to a prompt, which is no reason to wake all their workers.
         """
 
         @functools.cache
@@ -83,7 +84,7 @@ class Backlogs:
 
         offers, self._offers = self._offers, {}
         for offer in offers:
-            if offer in self._without and has_runs(offer):
+            if offer in self._without and offer not in postponed and has_runs(offer):
                 for session in self._without.pop(offer):
                     session.has_backlog = True
                     session.stream.report_backlog(ready=True)

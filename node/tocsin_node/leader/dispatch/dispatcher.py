@@ -25,9 +25,17 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.holders import Holders
+from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
-from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo, extra_bytes
+from tocsin_node.leader.dispatch.returns import Returns
+from tocsin_node.leader.dispatch.sessions import (
+    Assigned,
+    Session,
+    Sessions,
+    WorkerInfo,
+    extra_bytes,
+)
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, Sees, within_namespace
@@ -68,7 +76,10 @@ class Dispatcher(LeaderLoop):
         self._assigning = SharedSlice(replica.clock)
         self.holders = Holders(replica)
         self.progress = self.holders.progress
-        self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
+        self.sessions = Sessions(
+            self._placement.ready, self.holders, leases, Returns(replica.clock), self._wake.set
+        )
+        self.paces = Paces(replica, self.sessions)
         # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
         self.upcoming: Callable[[], int] = lambda: 0  # counts due jobs that have yet to fire
@@ -88,6 +99,20 @@ class Dispatcher(LeaderLoop):
 
     def workers(self) -> list[WorkerInfo]:
         return self.sessions.workers()
+
+    def serving(self, queue: str, handler: str) -> list[Session] | None:
+        """The workers that offer a handler on a queue, or None if this node cannot know that."""
+        if not self.started or self.sessions.returns.awaits_fleet():
+            return None
+        return self.sessions.serving(queue, handler)
+
+    def heard(self, session: Session) -> None:
+        """Lets a worker that was quiet or resting get runs again."""
+        if session.prompted:
+            self._placement.prompts.answered(session)
+            self._wake.set()
+        session.quiet = session.resting = session.prompted = False
+        self.sessions.reconsider(session)
 
     def oldest_due_time_ms(self) -> int | None:
         """The earliest due time among ready, unassigned runs."""
@@ -129,9 +154,17 @@ class Dispatcher(LeaderLoop):
             return "its children are about to be created"
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
-        return explain.from_workers(spec, required, offering, blocked=blocked)
+        is_early = self.sessions.returns.awaits_fleet()
+        return explain.from_workers(spec, required, offering, blocked=blocked, is_early=is_early)
 
     # -- the loop ----------------------------------------------------------------------------------
+
+    def start(self, term: int) -> None:
+        super().start(term)
+        self.paces.start(term)
+
+    async def _clean_up(self) -> None:
+        await self.paces.stop()
 
     def _on_start(self) -> None:
         self.begun_ms = self._replica.clock.elapsed_ms()
@@ -190,7 +223,7 @@ class Dispatcher(LeaderLoop):
             if batches := placement.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
             if backlogs.is_used:
-                backlogs.report(placement.ready)
+                backlogs.report(placement.ready, placement.prompts.postponed)
             if placement.has_work():
                 await time_slice.pause()
                 return
@@ -198,10 +231,11 @@ class Dispatcher(LeaderLoop):
         await self._wake.wait(self._sleep_ms())
 
     def _sleep_ms(self) -> int | None:
-        next_ms = self._placement.next_time_ms()
+        next_ms, round_ms = self._placement.next_time_ms(), self._placement.prompts.left_ms()
         if next_ms is None:
-            return None
-        return max(1, min(next_ms - self._replica.clock.now_ms(), SLEEP_MS_MAX))
+            return round_ms
+        most_ms = SLEEP_MS_MAX if round_ms is None else round_ms
+        return max(1, min(next_ms - self._replica.clock.now_ms(), most_ms))
 
     def _inherit(self, name: str) -> None:
         run = self._replica.state.runs.get(name)
@@ -274,8 +308,8 @@ class Dispatcher(LeaderLoop):
         if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
             return []
         batches = self._placement.pick_ahead(self.sessions, _runs_of(making))
-        if self.permit_time_ms is not None:
-            # Runs may now be waiting for a rate limit, so the loop must recompute its sleep.
+        if self.permit_time_ms is not None or self._placement.prompts.postponed:
+            # Runs may now wait for a rate limit or a prompt, so the loop must recompute its sleep.
             self._wake.set()
         return batches
 

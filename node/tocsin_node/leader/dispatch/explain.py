@@ -100,15 +100,23 @@ def _supporting(features: Features, offering: Sequence[Session]) -> list[Session
 
 
 def from_workers(
-    spec: JobSpec, features: Features, offering: Sequence[Session], *, blocked: bool
+    spec: JobSpec,
+    features: Features,
+    offering: Sequence[Session],
+    *,
+    blocked: bool,
+    is_early: bool = False,
 ) -> str:
     """Explains why a run that could start has no worker yet.
 
-    `offering` holds the sessions of the workers that serve the run's queue and handler.
+    `offering` holds the sessions of the workers that serve the run's queue and handler. `is_early`
+    means that others may not have reached this leader yet.
     """
     if why := unserved(spec.queue, spec.handler, features, offering):
-        return why
+        return "workers are still reconnecting to a new leader" if is_early else why
     taking = [session for session in _supporting(features, offering) if not session.draining]
+    if not (taking := [session for session in taking if not session.is_away]):
+        return f"waits for a worker that offers handler {spec.handler!r} to reconnect"
     if not any(session.has_room() for session in taking):
         slots = sum(session.slots for session in taking)
         stuck = sum(session.stuck for session in taking)

@@ -23,6 +23,7 @@ from tocsin_node.leader.dispatch.capacity import (
     key_scope,
     passed_scope,
 )
+from tocsin_node.leader.dispatch.prompts import Prompts
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,
     DELAYED,
@@ -85,6 +86,7 @@ class Placement:
         self._replica = replica
         self.capacity = Capacity(replica)
         self.ready = ReadyOrder(self.capacity.room, self.capacity.has_limits)
+        self.prompts = Prompts(replica.clock, self.ready.candidates)
         self._tickets: dict[str, Ticket] = {}  # by run
         self._numbers = itertools.count(1)
         # The tickets of delayed runs, ordered by the time at which each delay ends.
@@ -251,6 +253,7 @@ class Placement:
 
         It yields after each small step, so that the caller can let the event loop run.
         """
+        self.prompts.expire()
         if self.ready.outdated:
             self._regrouping = True
             yield from self.ready.regroup()
@@ -362,15 +365,17 @@ class Placement:
         slice_ms = min(max(SLICE_MS, len(sessions) // SESSIONS_PER_MS), SHARED_SLICE_MS)
         time_slice, left = TimeSlice(self._replica.clock, slice_ms), BATCH_MAX
         while turns and left:
-            _, (_, _, session), offer = turns[0]
+            _, (load, _, session), offer = turns[0]
             batch = batches.get(session) or Batch(session)
             free = session.free()
             most = min(left, free, max(turn_runs, 1 + free // share))
-            if taken := self._fill(batch, offer, most, turn_runs, time_slice):
+            if (session.resting or self.prompts.postponed) and self._waits(session, load, offer):
+                taken = 0
+            elif taken := self._fill(batch, offer, most, turn_runs, time_slice):
                 left -= taken
                 batches[session] = batch
                 sessions.end_turn(session)
-            if taken and (found := sessions.least_loaded(offer)) is not None:
+            if (taken or session.prompted) and (found := sessions.least_loaded(offer)) is not None:
                 heapreplace(turns, (False, found, offer))
             elif taken or ready.skips_left > 0:
                 del ready.candidates[heappop(turns)[2]]
@@ -379,6 +384,14 @@ class Placement:
             if time_slice.expired():
                 break
         return list(batches.values())
+
+    def _waits(self, session: Session, load: float, offer: Offer) -> bool:
+        """Whether a worker gets no runs yet, because it or another must answer a prompt first."""
+        self.ready.skips_left = SKIPS_MAX
+        if (found := self.ready.next_queue(offer)) is None:
+            return True
+        first = found[0].tickets[0]
+        return self.prompts.delays(session, load, self.ready.pool_of(first.spec, first.features))
 
     def _fill(
         self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
@@ -484,14 +497,17 @@ class Placement:
     def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
         """The least loaded session that can take a new run of `spec` at once.
 
-        Returns None if no session has room, or if ready runs may be waiting for the chosen one.
+        Returns None if no session has room, or if ready runs may be waiting for the chosen one. A
+        resting worker is prompted instead, and can answer while the run is being created.
         """
         ready = self.ready
-        offers = ready.pool_of(spec).offers
-        free = [(found, offer) for offer in offers if (found := sessions.least_loaded(offer))]
+        pool = ready.pool_of(spec)
+        free = [(found, offer) for offer in pool.offers if (found := sessions.least_loaded(offer))]
         if not free:
             return None
-        (_, _, session), offer = min(free)
+        (load, _, session), offer = min(free)
+        if self.prompts.delays(session, load, pool):
+            return None
         return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
 
     def settle(self, batch: Batch) -> None:

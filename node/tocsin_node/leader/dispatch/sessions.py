@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.backlogs import Backlogs
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
+from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.leases import Leases
 
 ASKED_MAX = 1_000  # most unanswered drain requests that are remembered
@@ -32,6 +34,7 @@ BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes g
 # leaves, for up to this many offers. Adding or removing an offer regroups the ready runs, so
 # keeping it saves that work when the worker reconnects.
 UNUSED_OFFERS_MAX = 64
+RESTING_TURNS = 2**60  # puts a resting worker after the equally loaded ones that need no prompt
 
 # a leased run, its job definition without the payload, and the payload
 Assigned = tuple[Run, JobSpec, bytes]
@@ -48,6 +51,9 @@ class WorkerStream(Protocol):
 
     def drain(self, reason: str, deadline_ms: int | None) -> None:
         """Asks the worker to finish its runs and exit, within the deadline if there is one."""
+
+    def prompt(self) -> None:
+        """Asks a resting worker for a heartbeat, and sets `Session.prompted`."""
 
     def report_backlog(self, *, ready: bool) -> None:
         """Tells a worker that serves several shards whether this shard has ready runs for it."""
@@ -85,6 +91,12 @@ class Session:
     draining: bool = False
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
     quiet: bool = False  # the worker's heartbeats are overdue, so it may be frozen
+    reads_pace: bool = False
+    resting: bool = False  # it is paced and was not heard lately, so it is prompted before a grant
+    prompted: bool = False  # it has not answered a prompt yet
+    is_away: bool = False  # it has no stream, but is expected; see `Returns`
+    # When it was sent its last two assignments, on the monotonic clock.
+    assigned_ms: tuple[float, float] = (-math.inf, -math.inf)
     stuck: int = 0  # slots taken by handlers that have outlasted their leases
     credit: int = 0  # free slots as last reported by the worker; 0 until its first report
     granting: int = 0
@@ -175,8 +187,14 @@ class Sessions:
     """
 
     def __init__(
-        self, ready: ReadyOrder, holders: Holders, leases: Leases, wake: Callable[[], None]
+        self,
+        ready: ReadyOrder,
+        holders: Holders,
+        leases: Leases,
+        returns: Returns,
+        wake: Callable[[], None],
     ) -> None:
+        self.returns = returns
         self._ready = ready
         self._holders = holders
         self._leases = leases
@@ -220,10 +238,11 @@ class Sessions:
             self.detach(older)
             older.stream.replaced()
         self._sessions[session.instance_id] = session
+        self.returns.forget(session.instance_id)
         for queue in session.queues if session.host else ():
             self.by_host.setdefault((queue, session.host), {})[session] = None
             self.on_hosts()
-        names = frozenset(session.queues), frozenset(session.handlers), session.features
+        names = _offer_names(session)
         if names not in self._offers:
             self._drop_unused_offers()
             self._offers[names] = Offer(*names)
@@ -297,6 +316,17 @@ class Sessions:
                 self._ready.candidates[offer] = None
                 self._wake()
 
+    def rerank(self, session: Session) -> None:
+        """Call this when a session begins to rest or is prompted."""
+        if session.offer is not None:
+            self._fleets[session.offer].changed.add(session)
+
+    def is_first(self, session: Session) -> bool:
+        """Whether no older session has the same queues, handlers and features."""
+        offer = session.offer or self._offers.get(_offer_names(session))
+        fleet = self._fleets.get(offer) if offer else None
+        return fleet is None or next(iter(fleet.ranks)) is session
+
     def expects_runs(self, session: Session) -> bool:
         """Whether a grant to the session is in flight, or the dispatcher will soon consider it."""
         is_candidate = session.offer in self._ready.candidates
@@ -317,7 +347,9 @@ class Sessions:
         while fleet.changed:
             session = fleet.changed.pop()
             busy = self._holders.count(session.instance_id) + session.granting
-            ranked = (busy / session.slots, session.turn, session) if session.free() > 0 else None
+            turn = session.turn + RESTING_TURNS if session.resting else session.turn
+            is_free = session.free() > 0 and not session.prompted
+            ranked = (busy / session.slots, turn, session) if is_free else None
             ranks[session] = ranked
             if ranked is not None:
                 heappush(heap, ranked)
@@ -356,8 +388,10 @@ class Sessions:
         return [each for each in self._sessions.values() if each.worker_id == worker_id]
 
     def serving(self, queue: str, handler: str) -> list[Session]:
+        """The workers that offer a handler on a queue, including those that will reconnect."""
         fleets = filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler)))
-        return [session for fleet in fleets for session in fleet.ranks]
+        connected = [session for fleet in fleets for session in fleet.ranks]
+        return connected + self.returns.serving(queue, handler)
 
     def workers(
         self, after: tuple[str, str] = ("", ""), most: int | None = None
@@ -387,6 +421,10 @@ class Sessions:
     def lost(self) -> list[tuple[str, str, int]]:
         """Lists disconnected workers that hold leases, as (worker id, instance id, lease count)."""
         return sorted(each for each in self._holders.processes() if each[1] not in self._sessions)
+
+
+def _offer_names(session: Session) -> tuple[frozenset[str], frozenset[str], frozenset[str]]:
+    return frozenset(session.queues), frozenset(session.handlers), session.features
 
 
 def extra_bytes(run: Run) -> int:

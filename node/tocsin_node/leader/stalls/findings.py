@@ -273,6 +273,7 @@ class FindingScan:
         assert stall.route is not None, "a stall for a missing worker has no route"
         queue, handler, features = stall.route
         self._lacks_worker = True
+        is_hidden |= self._sessions.returns.awaits_fleet()  # neither begins nor ends an incident
         if queue not in self._served:
             is_deserted = queue not in self._attended
             yield _Condition(f"queue {queue}", stall, is_blocking or is_deserted, is_hidden)

@@ -94,6 +94,9 @@ async def drained(
                 "LEADER_NOT_READY",
                 "this node just became leader and workers are still reconnecting",
             )
+        if dispatcher.sessions.returns.awaits_worker(worker_id):
+            message = f"worker {worker_id} is not connected, but may be waiting to reconnect"
+            raise RequestError("WORKER_SILENT", f"{message}; it is safe to retry")
         detail = {"worker": worker_id}
         raise RequestError("WORKER_NOT_FOUND", f"no worker {worker_id} is connected", detail=detail)
     return [info for info in answered.values() if info is not None]

@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 from tocsin.v1 import run_pb2, worker_pb2
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.loop import Wake
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
@@ -57,6 +58,7 @@ class Heartbeats:
         self._leases = leases
         self._waiting: list[_Unanswered] = []
         self._task: asyncio.Task[None] | None = None
+        self._hurried = Wake()
 
     def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
         """Renews the heartbeat's leases now, and replies once leadership is confirmed.
@@ -88,6 +90,10 @@ class Heartbeats:
         if self._task is None or self._task.done():
             self._task = keep_running(self._run, "answering heartbeats")
 
+    def hurry(self) -> None:
+        """Skips the pause before the next batch, because a run waits for one of its replies."""
+        self._hurried.set()
+
     async def clear(self) -> None:
         """Drops the unanswered heartbeats, once the last session has ended."""
         task, self._task, self._waiting = self._task, None, []
@@ -114,7 +120,7 @@ class Heartbeats:
                 for heard in batch:
                     heard.sender.fail(error, "heartbeats")
             if pause_ms := len(self._dispatcher.sessions) // SESSIONS_PER_PAUSE_MS:
-                await asyncio.sleep(min(pause_ms, PAUSE_MS_MAX) / 1_000)
+                await self._hurried.wait(min(pause_ms, PAUSE_MS_MAX))
 
     def _answer(self, heard: _Unanswered) -> worker_pb2.HeartbeatAck:
         ack = worker_pb2.HeartbeatAck(seq=heard.seq)

@@ -75,6 +75,7 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
         features=frozenset(name for name in hello.features if not name.startswith(HOST_PREFIX)),
         host=hello.host,
         reads_shards=hello.reads_shards,
+        reads_pace=hello.reads_pace,
         last_heartbeat_time_ms=now_ms,
     )
 

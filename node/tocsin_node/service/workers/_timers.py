@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -15,6 +16,7 @@ PULSE_S = 0.5  # interval between checks for a silent worker
 # A stream that has sent nothing for this long sends a keepalive frame. Normally the replies to a
 # worker's heartbeats are frequent enough to make that unnecessary.
 KEEPALIVE_MS = 900
+KEEPALIVE_STEP_MS = 25  # the shortest sleep of that timer, so that it checks many streams at once
 HOLD_CHECK_S = 0.02
 # A stream may delay frames to send them together with new assignments, but only until this long
 # after its last write. A worker that hears nothing for 1 s tries another node.
@@ -32,18 +34,24 @@ class Timed(Protocol):
 
 
 class SessionTimers:
-    """Runs the timers of all streams in three shared tasks, which stop when no stream is left."""
+    """Runs the timers of all streams in three shared tasks, which stop when no stream is left.
+
+    A paced stream rests between its heartbeats. No timer visits it meanwhile.
+    """
 
     def __init__(self, clock: ElapsedClock) -> None:
         self._clock = clock
-        # When each stream last began a write, least recent first.
+        # When each stream that is not resting last began a write, least recent first.
         self._written_ms: OrderedDict[Timed, int] = OrderedDict()
+        self._pulses = 0
+        self._resting: dict[Timed, int] = {}  # the pulse at which each rest ends
+        self._rest_ends: dict[int, dict[Timed, None]] = {}  # the same, by pulse
         self._held: dict[Timed, None] = {}
         self._any_held = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     def __len__(self) -> int:
-        return len(self._written_ms)
+        return len(self._written_ms) + len(self._resting)
 
     def add(self, stream: Timed) -> None:
         self._written_ms[stream] = self._clock.elapsed_ms()
@@ -55,18 +63,31 @@ class SessionTimers:
             ]
 
     async def remove(self, stream: Timed) -> None:
+        self.rouse(stream)
         del self._written_ms[stream]
         self._held.pop(stream, None)
-        if not self._written_ms:
+        if not self:
             tasks, self._tasks = self._tasks, []
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
+    def rest(self, stream: Timed, length_ms: int) -> None:
+        del self._written_ms[stream]
+        end = self._resting[stream] = self._pulses + math.ceil(length_ms / 1_000 / PULSE_S)
+        self._rest_ends.setdefault(end, {})[stream] = None
+
+    def rouse(self, stream: Timed) -> None:
+        """Ends a stream's rest, if it has one."""
+        if (end := self._resting.pop(stream, None)) is not None:
+            del self._rest_ends[end][stream]
+            self._written_ms[stream] = self._clock.elapsed_ms()
+
     def writes(self, stream: Timed) -> None:
         """Records that a stream starts to write its queued frames."""
-        self._written_ms[stream] = self._clock.elapsed_ms()
-        self._written_ms.move_to_end(stream)
+        if stream in self._written_ms:
+            self._written_ms[stream] = self._clock.elapsed_ms()
+            self._written_ms.move_to_end(stream)
         self._held.pop(stream, None)
 
     def hold(self, stream: Timed) -> None:
@@ -84,16 +105,20 @@ class SessionTimers:
 
     async def _pulse(self) -> None:
         await asyncio.sleep(PULSE_S)
+        self._pulses += 1
+        for stream in list(self._rest_ends.get(self._pulses, ())):
+            self.rouse(stream)
+        self._rest_ends.pop(self._pulses, None)
         async for streams in TimeSlice(self._clock).parts(list(self._written_ms)):
             for stream in streams:
                 stream.pulse()
 
     async def _keep_alive(self) -> None:
-        written_ms = self._written_ms
-        left_ms = next(iter(written_ms.values())) + KEEPALIVE_MS - self._clock.elapsed_ms()
-        await asyncio.sleep(left_ms / 1_000)
+        written_ms, now_ms = self._written_ms, self._clock.elapsed_ms()
+        left_ms = next(iter(written_ms.values()), now_ms) + KEEPALIVE_MS - now_ms
+        await asyncio.sleep(max(left_ms, KEEPALIVE_STEP_MS) / 1_000)
         idle_ms, time_slice = self._clock.elapsed_ms() - KEEPALIVE_MS, TimeSlice(self._clock)
-        while written_ms[stream := next(iter(written_ms))] <= idle_ms:
+        while written_ms and written_ms[stream := next(iter(written_ms))] <= idle_ms:
             self.writes(stream)
             stream.keep_alive()
             await time_slice.pause_if_expired()
@@ -104,7 +129,10 @@ class SessionTimers:
         overdue_ms = self._clock.elapsed_ms() - HOLD_MS_MAX
         async for streams in TimeSlice(self._clock).parts(list(self._held)):
             for stream in filter(self._held.__contains__, streams):
-                if self._written_ms[stream] <= overdue_ms or not stream.expects_runs():
+                if (
+                    self._written_ms.get(stream, overdue_ms) <= overdue_ms
+                    or not stream.expects_runs()
+                ):
                     del self._held[stream]
                     stream.flush()
         if not self._held:

@@ -10,6 +10,9 @@ silent for five seconds or does not read. The loops in leader/ decide renewals, 
 
 When there is nothing else to send, the stream sends an empty HeartbeatAck with seq 0 as a
 keepalive. That frame acknowledges nothing, because a worker numbers its heartbeats from 1.
+
+A paced session (leader/dispatch/paces.py) may be silent for its interval longer, unless it is
+prompted. It gets keepalives only while one of its heartbeats is unanswered.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
 from tocsin_node.core.sharding import Shard, ShardState
+from tocsin_node.leader.dispatch.paces import Pace
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
 from tocsin_node.runtime.tasks import spawn
@@ -105,6 +109,8 @@ class SessionStream:
         self._ended = False
         self._refusal: RequestError | None = None
         self._silent_pulses = 0
+        self._pace: Pace | None = None
+        self._owes_ack = False
         self._reads = True  # False while reading is paused until earlier reports are applied
         self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
         self._report_tasks: set[asyncio.Task[None]] = set()
@@ -139,12 +145,20 @@ class SessionStream:
             if self._cut_off is not None:
                 self._cut_off.cancel()
             if self._session is not None:
-                self._service.dispatcher.sessions.detach(self._session)
+                self._leave(self._session)
             for task in (*tasks, *self._report_tasks):
                 task.cancel()
             await asyncio.gather(*tasks, *self._report_tasks, return_exceptions=True)
         if self._refusal is not None:
             raise self._refusal
+
+    def _leave(self, session: Session) -> None:
+        dispatcher, pace = self._service.dispatcher, self._pace
+        dispatcher.sessions.detach(session)
+        dispatcher.paces.forget(session)
+        is_gone = session.draining or session.quiet or dispatcher.sessions.get(session.instance_id)
+        if pace is not None and dispatcher.started and not is_gone:
+            dispatcher.sessions.returns.expect(session, pace.interval_ms + pace.return_after_ms)
 
     async def _write_checkpoints(self) -> None:
         try:
@@ -225,7 +239,23 @@ class SessionStream:
         return self._session is not None and self._session.free() > 0 and self.expects_runs()
 
     def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None:
+        self._owes_ack = False
+        self._put_pace(ack)
         self._send(_Frame(heartbeat_ack=ack), may_wait=not urgent)
+
+    def _choose_pace(self, session: Session) -> None:
+        if session.reads_pace:
+            dispatcher = self._service.dispatcher
+            has_leases = dispatcher.holders.count(session.instance_id) > 0
+            self._pace = dispatcher.paces.choose(session, has_leases=has_leases)
+
+    def _put_pace(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
+        if self._pace is not None:
+            wire = answer.pace
+            wire.interval.FromMilliseconds(self._pace.interval_ms)
+            wire.return_after.FromMilliseconds(self._pace.return_after_ms)
+            wire.fleet_return.FromMilliseconds(self._pace.fleet_return_ms)
+            wire.membership_index = self._service.replica.engine.members.configuration.index
 
     def _end(self, refusal: RequestError | None = None) -> None:
         """Ends the session once its queued frames are sent, or after `UNBLOCK_AFTER_S`."""
@@ -246,8 +276,10 @@ class SessionStream:
             self._handler.cancel()
 
     def keep_alive(self) -> None:
-        if self._session is not None:
-            self.acknowledge(worker_pb2.HeartbeatAck(), urgent=True)
+        if self._session is not None and (self._pace is None or self._owes_ack):
+            self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck()))
+        elif self._outgoing:
+            self.flush()
 
     def pulse(self) -> None:
         """Checks whether the worker has gone silent. `SessionTimers` calls this twice a second.
@@ -265,7 +297,12 @@ class SessionStream:
             log.info("worker %s is not responding; closing its session", self._name())
             self._end()
         elif self._silent_pulses >= QUIET_PULSES_MAX:
-            self._session.quiet = True
+            if self._pace is None or self._session.resting:
+                self._session.quiet = True
+            else:
+                self._session.resting = True
+                self._service.dispatcher.sessions.rerank(self._session)
+                self._service.timers.rest(self, self._pace.interval_ms)
 
     def _follow_shards(self, session: Session, *, send: bool = True) -> None:
         """Sends the current list of shards to a worker that supports shards, unless `send` is off.
@@ -290,9 +327,11 @@ class SessionStream:
         if self._session is None:
             return
         self._service.leases.heard(self._session.instance_id)
-        if self._session.quiet:
-            self._session.quiet = False
-            self._service.dispatcher.sessions.reconsider(self._session)
+        if self._session.quiet or self._session.resting:
+            if self._session.prompted:
+                self._service.heartbeats.hurry()
+            self._service.timers.rouse(self)
+            self._service.dispatcher.heard(self._session)
 
     # -- WorkerStream ------------------------------------------------------------------------------
 
@@ -307,6 +346,15 @@ class SessionStream:
             replica=self._service.replica,
         )
         self._send(frame, size_bytes)
+        if (session := self._session) is not None:
+            session.assigned_ms = session.assigned_ms[1], self._service.replica.clock.elapsed_ms()
+
+    def prompt(self) -> None:
+        assert self._session is not None, "only a greeted worker rests"
+        self._session.prompted, self._silent_pulses = True, 0
+        self._service.dispatcher.sessions.rerank(self._session)
+        self._service.timers.rouse(self)
+        self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck(prompt=True)))
 
     def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
         lease = worker_pb2.Lease(run=run, attempt=attempt, fencing_token=token)
@@ -377,6 +425,7 @@ class SessionStream:
         for queue in session.queues:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
+        service.dispatcher.sessions.returns.expect_fleet(hello.fleet_return.seconds * 1_000)
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # The worker's leases date from before the cluster was restored, so all are void.
             log.warning(
@@ -398,6 +447,8 @@ class SessionStream:
         self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
         welcome = self._welcome(hello, renewals)
         welcome.host_refusal = host_refusal
+        self._choose_pace(session)
+        self._put_pace(welcome)
         self._send(_Frame(welcome=welcome))
         self._session = session
         service.dispatcher.sessions.attach(session)
@@ -465,6 +516,8 @@ class SessionStream:
                 check_items(frame.heartbeat.stopping, "heartbeat.stopping", most=STOPPING_MAX)
             session.stuck = min(max(frame.heartbeat.stuck, 0), session.slots)
             session.last_heartbeat_time_ms = self._service.replica.clock.now_ms()
+            self._owes_ack = True
+            self._choose_pace(session)
             self._service.heartbeats.take(self, session.instance_id, frame.heartbeat)
         elif kind == "credit":
             self._take_credit(session, frame.credit)

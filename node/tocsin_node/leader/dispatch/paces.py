@@ -1,0 +1,137 @@
+"""Chooses how often each worker of a large fleet sends heartbeats, and when it may reconnect.
+
+Sessions are ranked by how soon they are likely to be needed. The more sessions rank as high as one,
+the longer its interval, so each rank sends about `HEARTBEATS_PER_S` until it reaches the slowest
+pace. After a failover the ranks return in order, at a rate that leaves the new leader time to work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import random
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tocsin_node.leader.dispatch.returns import CONNECT_MS
+from tocsin_node.leader.dispatch.sessions import Session, Sessions
+from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+UNPACED_MAX = 100  # a cluster with at most this many sessions, over all shards, paces none
+HEARTBEATS_PER_S = 50  # for each rank, over all shards
+INTERVAL_MS_MIN = 800
+INTERVAL_MS_MAX = 30_000  # half of the usual idle timeout of proxies
+LEASED_INTERVAL_MS_MAX = 2_500  # half of the longest step at which a lease's silence is logged
+JITTER = 0.1  # the fraction by which an interval may be shortened
+RETURNS_AT_ONCE = 50
+RETURNS_PER_S = 166  # each costs the nodes about 4 ms
+RETURN_MS_MAX = 60_000
+FREQUENT_MS = 15_000  # two assignments within this time make a worker's runs frequent
+NEAR_MS = 150_000  # how far "recent" and "imminent" reach; longer than a scan, interval and return
+SCAN_MS = 5_000  # the shortest pause between two scans for imminent runs
+SCAN_MS_MAX = 30_000
+REST_FACTOR = 50  # the pause is this many times as long as the scan took
+SCAN_STEP = 16  # jobs
+
+_uniform = random.uniform  # for jitter, which need not be unpredictable
+
+
+class Rank(enum.IntEnum):
+    FREQUENT = 0
+    NEEDED = 1  # had a run recently, or is the first worker of its `Offer` and has one imminent
+    FIRST = 2  # of the workers with its `Offer`
+    SPARE = 3
+
+
+class Pace(NamedTuple):
+    """See `Pace` in worker.proto."""
+
+    interval_ms: int
+    return_after_ms: int
+    fleet_return_ms: int
+
+
+class Paces(LeaderLoop):
+    """Paces sessions. The loop looks for imminent runs, and sleeps while nobody asks about them."""
+
+    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+        super().__init__("paces")
+        self._replica, self._sessions = replica, sessions
+        self._ranks: list[set[Session]] = [set() for _ in Rank]
+        self._imminent: set[str] = set()  # queues
+
+    def choose(self, session: Session, *, has_leases: bool) -> Pace | None:
+        """Ranks a session again, and returns its next pace. None means that the fleet is small."""
+        state, count = self._replica.state, len(self._sessions)
+        shards = len(state.sharding.active()) or 1
+        self.forget(session)
+        if count * shards <= UNPACED_MAX:
+            return None
+        is_unused = shards > 1 and state.links.queue_jobs.keys().isdisjoint(session.queues)
+        rank = Rank.SPARE if is_unused else self._rank(session, has_leases=has_leases)
+        self._ranks[rank].add(session)
+        ahead = sum(map(len, self._ranks[:rank]))
+        last = ahead + len(self._ranks[rank])
+        interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(last * shards)
+        interval_ms = max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - JITTER, 1)))
+        slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
+        return Pace(
+            min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
+            _return_ms(_uniform(ahead, last)),
+            slowest_ms + _return_ms(count) + CONNECT_MS,
+        )
+
+    def forget(self, session: Session) -> None:
+        for sessions in self._ranks:
+            sessions.discard(session)
+
+    def has_imminent_runs(self, session: Session) -> bool:
+        """Whether the last scan found runs that are ready or due soon on the worker's queues."""
+        self._wake.set()
+        return not self._imminent.isdisjoint(session.queues)
+
+    def _rank(self, session: Session, *, has_leases: bool) -> Rank:
+        now_ms, (before_ms, last_ms) = self._replica.clock.elapsed_ms(), session.assigned_ms
+        if now_ms - before_ms < FREQUENT_MS:
+            return Rank.FREQUENT
+        if has_leases or now_ms - last_ms < NEAR_MS:
+            return Rank.NEEDED
+        if not self._sessions.is_first(session):
+            return Rank.SPARE
+        return Rank.NEEDED if self.has_imminent_runs(session) else Rank.FIRST
+
+    def _on_start(self) -> None:
+        state = self._replica.state
+        self._sessions.returns.begin_term()
+        if max(len(state.links.queue_jobs), len(state.roster.hosts)) > UNPACED_MAX:
+            # The fleet is probably paced, but no worker has reported that yet.
+            self._sessions.returns.expect_fleet(CONNECT_MS)
+
+    async def _pass(self) -> None:
+        await self._wake.wait(None)
+        clock, found = self._replica.clock, set[str]()
+        began_ms = clock.elapsed_ms()
+        await TimeSlice(clock).run(self._scan(clock.now_ms() + NEAR_MS, found))
+        self._imminent = found
+        rest_ms = max(SCAN_MS, REST_FACTOR * (clock.elapsed_ms() - began_ms))
+        await asyncio.sleep(min(rest_ms, SCAN_MS_MAX) / 1_000)
+
+    def _scan(self, until_ms: int, queues: set[str]) -> Iterator[None]:
+        state = self._replica.state
+        for jobs in state.due.walk(until_ms, SCAN_STEP):
+            queues.update([job.template.queue for job in jobs])
+            yield
+        for run in map(state.runs.get, list(state.waiting)):
+            if run is not None and run.stage.ready_time_ms <= until_ms:
+                queues.add(run.template.queue)
+            yield
+
+
+def _interval_ms(sessions: int) -> int:
+    return min(int(1_000 * sessions / HEARTBEATS_PER_S), INTERVAL_MS_MAX)
+
+
+def _return_ms(place: float) -> int:
+    return min(int(1_000 * max(0, place - RETURNS_AT_ONCE) / RETURNS_PER_S), RETURN_MS_MAX)

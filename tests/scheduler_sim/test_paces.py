@@ -1,0 +1,265 @@
+"""Paced workers: what they cost, how they get runs, and how they return after a failover."""
+
+import asyncio
+from collections import Counter
+from datetime import timedelta
+from itertools import pairwise
+from unittest import mock
+
+import pytest
+
+from tests.scheduler_sim import network
+from tests.scheduler_sim.checks import CHECKS, NothingIsLeftOver
+from tests.scheduler_sim.pacing import paced
+from tests.scheduler_sim.simulation import play
+from tests.scheduler_sim.workers import WorkerProcess
+from tocsin.errors import ApiError
+from tocsin.schedule import Cron
+from tocsin.types import Job, OverlapPolicy, RetryPolicy
+from tocsin.worker._session import Session
+from tocsin_node.leader.dispatch import paces
+from tocsin_node.service.workers.stream import SessionStream
+
+
+def run(script, *, interval_s=30, return_s=5):
+    with paced(interval_s=interval_s, return_s=return_s):
+        play(1, script=script, checks=[each for each in CHECKS if each is not NothingIsLeftOver])
+
+
+def call(sim, request):
+    async def outcome():
+        try:
+            return await request
+        except ApiError as error:
+            return error
+
+    task = sim.endpoint.loop.spawn(outcome())
+    assert sim.run_until(task.done)
+    return task.result()
+
+
+def create(sim, name="a", queue="green", **fields):
+    once, overlap = RetryPolicy(max_attempts=1), OverlapPolicy.ALLOW
+    job = Job(
+        name=f"default/{name}",
+        handler="one",
+        queue=queue,
+        retry_policy=once,
+        overlap_policy=overlap,
+        **fields,
+    )
+    assert isinstance(call(sim, sim.client.create_job(job)), Job)
+
+
+def trigger(sim):
+    """Returns the start of a new run, and how long it took."""
+    began, count = sim.world.now, len(sim.history.starts)
+    call(sim, sim.client.trigger("default/a"))
+    assert sim.run_until(lambda: len(sim.history.starts) > count)
+    return sim.history.starts[-1], sim.world.now - began
+
+
+def fleet(sim, count, *, own_hosts=False):
+    hosts = [f"h{index}" if own_hosts else None for index in range(count)]
+    workers = [WorkerProcess(sim, ("green",), slots=4, host=host) for host in hosts]
+    sim.run_for(4)
+    return workers
+
+
+def sessions(sim):
+    return sim.cluster.leader.group.dispatcher.sessions
+
+
+def counting(owner, name):
+    return mock.patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+
+def fail_over(sim, *, silent):
+    leader = sim.cluster.leader
+    sim.cluster.change_leader(election=0.5)
+    sim.cluster.kill(leader, silent=silent, restart_after=None)
+    sim.run_for(0.6)
+
+
+def lasting(seconds):
+    async def work(sim, worker, context):
+        await asyncio.sleep(seconds)
+
+    return [work]
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_random_histories_with_slow_paces(seed):
+    with paced(interval_s=(1, 4, 30)[seed % 3], return_s=(0.2, 2)[seed % 2]):
+        play(seed)
+
+
+def test_an_idle_worker_exchanges_two_frames_per_interval_and_its_timers_sleep():
+    def script(sim):
+        sim.run_for(5)
+        with (
+            counting(network.Pipe, "send") as frames,
+            counting(SessionStream, "pulse") as pulses,
+            counting(Session, "_stop_overdue") as wakeups,
+        ):
+            sim.run_for(60)
+        beats = 2 * len(sim.workers)
+        assert frames.call_count == 2 * beats
+        assert pulses.call_count == 4 * beats
+        assert wakeups.call_count <= 4 * beats
+        assert [each.session.welcomes for each in sim.workers] == [1] * len(sim.workers)
+
+    run(script)
+
+
+def test_a_worker_that_does_not_read_paces_keeps_the_usual_one(monkeypatch):
+    def hello(session, real=Session._hello):
+        frame = real(session)
+        frame.reads_pace = False
+        return frame
+
+    def script(sim):
+        assert not sim.run_until(lambda: any(each.resting for each in sessions(sim)), 5)
+        assert not any(each.session.home._connection.pace for each in sim.workers)
+
+    monkeypatch.setattr(Session, "_hello", hello)
+    run(script)
+
+
+def test_a_fleet_that_shrinks_returns_to_the_usual_pace():
+    def script(sim):
+        paces.UNPACED_MAX = 100
+        sim.run_for(40)
+        assert not any(each.session.home._connection.pace for each in sim.workers)
+        assert {each.session.welcomes for each in sim.workers} == {1}
+
+    run(script)
+
+
+@pytest.mark.parametrize("own_hosts", [False, True])
+def test_twenty_silently_dead_workers_cost_a_run_only_time(own_hosts, monkeypatch):
+    def script(sim):
+        create(sim)
+        dead = fleet(sim, 20, own_hosts=own_hosts)
+        (alive,) = fleet(sim, 1)
+        for worker in dead:
+            worker.kill(silent=True)
+        start, delay = trigger(sim)
+        assert (start.worker, len(sim.history.grants)) == (alive, 1)
+        assert delay < 0.5
+        sim.run_for(6)
+        assert len(sessions(sim).serving("green", "one")) == 1
+
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
+    run(script)
+
+
+@pytest.mark.parametrize("own_hosts", [False, True])
+def test_a_lone_run_wakes_at_most_two_workers(own_hosts):
+    def script(sim):
+        create(sim)
+        fleet(sim, 10, own_hosts=own_hosts)
+        with counting(SessionStream, "prompt") as prompts:
+            assert trigger(sim)[1] < 0.1
+            sim.run_for(1)
+        assert prompts.call_count in (1, 2)
+
+    run(script)
+
+
+def test_runs_go_to_the_least_loaded_worker_even_if_it_rests():
+    def script(sim):
+        sim.behaviours = lasting(5)
+        create(sim)
+        workers = fleet(sim, 6)
+        assert Counter(trigger(sim)[0].worker for _ in workers) == Counter(workers)
+
+    run(script)
+
+
+@pytest.mark.parametrize("lease_s", [3, 12, 30, 300])
+def test_a_healthy_lease_writes_nothing_to_the_log(lease_s):
+    def script(sim):
+        sim.behaviours = lasting(20)
+        create(sim, lease_duration=timedelta(seconds=lease_s))
+        fleet(sim, 1)
+        start, _ = trigger(sim)
+        sim.run_for(19)
+        assert (sim.history.state.index, start.ended) == (start.token, False)
+
+    run(script)
+
+
+@pytest.mark.parametrize("silent", [False, True])
+def test_workers_with_work_return_first_and_the_others_are_not_absent(silent):
+    def script(sim):
+        sim.behaviours = lasting(60)
+        create(sim)
+        fleet(sim, 6, own_hosts=True)
+        long, _ = trigger(sim)
+        sim.behaviours = lasting(0)
+        create(sim, "tick", "red", schedules=[Cron("* * * * * *")])
+        sim.run_for(10)
+        fail_over(sim, silent=silent)
+        ticks, counts = [], []
+        for _ in range(55):
+            sim.run_for(1)
+            ticks.append(len(sim.history.starts))
+            counts.append(len(sessions(sim)))
+            assert not any(host.absent_since_ms for host in sim.history.state.roster.hosts.values())
+        # Simulated workers do not search for a leader, so they wait out a silent one.
+        back = 7 if silent else 1
+        assert all(before < after for before, after in pairwise(ticks[back:]))
+        assert counts[back] < counts[-1] == len(sim.workers)
+        assert sim.history.state.runs[long.run].state == "SUCCEEDED"
+
+    run(script, interval_s=1)
+
+
+def test_a_worker_with_an_imminent_run_returns_before_other_idle_ones():
+    def script(sim):
+        create(sim, schedules=[Cron("* * * * *")])
+        first, spare = fleet(sim, 1) + fleet(sim, 1)
+        sim.run_for(15)
+        assert not sim.history.starts
+        order = sorted(sim.workers, key=lambda w: w.session.home._connection.pace.return_after)
+        assert (order[0], order[-1]) == (first, spare)
+
+    run(script, interval_s=1)
+
+
+@pytest.mark.parametrize("election", [False, True])
+def test_a_worker_is_missing_only_after_its_time_to_return(election, monkeypatch):
+    def observe(sim, worker):
+        return (
+            bool(sim.history.state.roster.hosts["green", "green"].absent_since_ms),
+            sim.cluster.leader.group.dispatcher.serving("green", "one") == [],
+            call(sim, sim.client.drain_worker(worker.id)).reason,
+        )
+
+    def script(sim):
+        create(sim, "tick", "red", schedules=[Cron("*/3 * * * * *")])
+        (worker,) = fleet(sim, 1)
+        sim.run_for(10)
+        if election:
+            fail_over(sim, silent=False)
+        worker.kill(silent=False)
+        sim.run_for(9)
+        assert observe(sim, worker) == (False, False, "WORKER_SILENT")
+        sim.run_for(25)
+        assert observe(sim, worker) == (True, True, "WORKER_NOT_FOUND")
+
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
+    run(script, interval_s=1)
+
+
+@pytest.mark.parametrize("connected", [False, True])
+def test_a_resting_worker_drains_at_once(connected):
+    def script(sim):
+        worker = fleet(sim, 2)[1]
+        if not connected:
+            fail_over(sim, silent=False)
+        worker.handler_loop.call_soon(worker.worker.drain)
+        assert sim.run_until(lambda: worker.dead, 0.1)
+
+    run(script)
