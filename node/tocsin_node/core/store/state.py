@@ -130,6 +130,7 @@ class State:
         "alarms",
         "alerts",
         "alone_index",
+        "backup_time_ms",
         "base",
         "beginnings",
         "byte_limits",
