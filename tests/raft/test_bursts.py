@@ -1,8 +1,10 @@
 """A burst of writes is followed by a snapshot, so that a restart need not apply it again."""
 
+import itertools
+
 import pytest
 
-from tocsin_node.raft import _bursts
+from tocsin_node.raft import _bursts, _snapshots
 
 MIB = 2**20
 
@@ -34,3 +36,13 @@ def test_a_large_state_or_interval_needs_a_larger_burst(every, snapshot, least):
     sizes = {"every_bytes": every * MIB, "snapshot_bytes": snapshot * MIB}
     assert _bursts.is_worth_a_snapshot(least * MIB, **sizes)
     assert not _bursts.is_worth_a_snapshot(least * MIB - 1, **sizes)
+
+
+@pytest.mark.parametrize(("others_s", "sleeps"), [(0.0, False), (0.001, True)])
+def test_awaited_encoding_pauses_only_while_other_threads_run(monkeypatch, others_s, sleeps):
+    slept, used = [], itertools.count(0.0, others_s)
+    monkeypatch.setattr(_snapshots, "WORK_S", 0.0)
+    monkeypatch.setattr(_snapshots._OtherThreads, "_cpu_s", lambda self: next(used))
+    monkeypatch.setattr(_snapshots.time, "sleep", slept.append)
+    assert list(_snapshots._throttled(iter([b"a"]), lambda: False)) == [b"a"]
+    assert any(slept) is sleeps

@@ -59,6 +59,9 @@ SLEEP_FACTOR = 3
 # This replaces SLEEP_FACTOR while a backup, a follower or the next periodic snapshot is waiting for
 # the snapshot thread.
 SLEEP_FACTOR_URGENT = 1
+# It then also sleeps at most this many times as long as the other threads have just run, so an idle
+# node does not keep anybody waiting.
+SLEEP_FACTOR_OTHERS = 20
 SLEEP_MAX_S = 0.2
 # While the process's other threads are busy, the snapshot thread takes extra sleeps of SLEEP_MAX_S,
 # up to this many per snapshot (30 seconds in all). Most herds end within that time. The delay is
@@ -693,12 +696,11 @@ def _throttled(chunks: Iterator[bytes], may_slow_down: Callable[[], bool]) -> It
         yield chunk
         worked_s = time.monotonic() - began
         if worked_s >= WORK_S:
-            time.sleep(
-                min(
-                    SLEEP_MAX_S,
-                    (SLEEP_FACTOR if may_slow_down() else SLEEP_FACTOR_URGENT) * worked_s,
-                )
-            )
+            wanted_s = SLEEP_FACTOR_OTHERS * others.just_used_s()
+            if may_slow_down():
+                time.sleep(min(SLEEP_MAX_S, SLEEP_FACTOR * worked_s))
+            else:
+                time.sleep(min(SLEEP_MAX_S, SLEEP_FACTOR_URGENT * worked_s, wanted_s))
             while busy_sleeps < BUSY_SLEEPS_MAX and may_slow_down() and others.are_busy():
                 time.sleep(SLEEP_MAX_S)
                 busy_sleeps += 1
@@ -710,8 +712,13 @@ class _OtherThreads:
 
     def __init__(self) -> None:
         self._since = time.monotonic()
-        self._used_s = self._cpu_s()
+        self._used_s = self._seen_s = self._cpu_s()
         self._busy = False
+
+    def just_used_s(self) -> float:
+        """Their CPU time since the last call."""
+        before_s, self._seen_s = self._seen_s, self._cpu_s()
+        return max(0.0, self._seen_s - before_s)
 
     def are_busy(self) -> bool:
         """Whether the other threads were busy in the last interval of at least `SLEEP_MAX_S`."""

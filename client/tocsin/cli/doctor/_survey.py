@@ -26,7 +26,7 @@ from tocsin.errors import ApiError, NotAllowed
 # How long a node may take to receive the leader's request for a digest, and to compute it.
 ASKED_WITHIN_S = 2.0
 DIGEST_WITHIN_S = 30.0
-DIGEST_POLL_S = 0.2
+DIGEST_POLL_S = 0.1
 ISSUER_WITHIN_S = 10.0  # longer than a node waits for an issuer
 
 
@@ -61,13 +61,15 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     if reports:
         limit = min(each.max_clock_skew for each in reports)
         yield from _checks.clocks(health.best.members, limit)
-    if leader in visited and len(visited) > 1:
-        yield from _compare_states(settings, visited, leader)
-    if health.best.shard_count > 1:
-        yield from _survey_shards(settings, health, visited)
-    if leader:
-        yield from _survey_bindings(settings)
-        yield from _survey_work(settings)
+    with ThreadPoolExecutor(1) as thread:  # The nodes take seconds to hash a large state.
+        work = thread.submit(
+            lambda: [*_survey_bindings(settings), *_survey_work(settings)] if leader else []
+        )
+        if leader in visited and len(visited) > 1:
+            yield from _compare_states(settings, visited, leader)
+        if health.best.shard_count > 1:
+            yield from _survey_shards(settings, health, visited)
+        yield from work.result()
 
 
 def _survey_shards(

@@ -36,7 +36,7 @@ from tocsin_node.core.snapshot.tables import (
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
-from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.store.ledger import shared_ledger
 from tocsin_node.core.store.run_index import added
 from tocsin_node.core.store.runs import ENTER, use_version
 from tocsin_node.core.store.state import State
@@ -207,14 +207,12 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
     for name, floor_ms, ranges, spans in rows:
         if before != (floor_ms, ranges, spans):  # consecutive equal ledgers share one object
             before = floor_ms, ranges, spans
-            ledger = Ledger(floor_ms, spans, SHARED)
-            ledger.fill(ranges)
-            versions = ledger.versions()
+            ledger = shared_ledger(floor_ms, ranges, spans)
         job = state.jobs[name]
         state.index_of(job).ledger = ledger
-        for version in versions:
-            if version != job.version:
-                state.versions[name, version].uses += 1
+        for each in (*ranges, *spans) if spans else ranges:
+            if each.version != job.version:
+                state.versions[name, each.version].uses += 1
 
 
 def _load_runs(state: State, rows: _Runs) -> None:

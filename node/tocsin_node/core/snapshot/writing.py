@@ -160,8 +160,11 @@ class Captured(Encoder):
                 "templates", templates.add(jobs)
             )  # Templates must precede the jobs that use them.
             yield from self._encode_rows("jobs", jobs, templates.columns_of)
-            ledgers = [(job.name, one) for job, one in zip(jobs, kept, strict=True) if one]
-            rows = ((name, one.floor_ms, one.ranges, one.spans) for name, one in ledgers)
+            rows = [
+                (job.name, one.floor_ms, one.ranges, one.spans)
+                for job, one in zip(jobs, kept, strict=True)
+                if one
+            ]
             yield from self._encode_all("ledger", rows)
         for ids, requests in self._requests.pieces():
             yield from self._encode_rows(

@@ -91,7 +91,8 @@ def put_last_runs(state: State, row: tuple[str, tuple[LastRun, ...]]) -> None:
         state.last_runs[job] = _shared(records)
     else:
         del state.last_runs[job]
-    index_failed(state, job)
+    if len(records) != 1 or records[0].state is _FAILED or job in state.failed:
+        index_failed(state, job)
 
 
 @functools.lru_cache(maxsize=1_000)

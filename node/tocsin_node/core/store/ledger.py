@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
+from msgspec.structs import astuple
 
 from tocsin_node.core.model import Outcome, Range, Span
 
@@ -172,8 +173,25 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return dropped
 
     def _newest(self) -> Range:
-        what = self.outcome, self.run, self.reason, self.version
-        return Range(self.from_ms, self.to_ms, self.count, *what, self.index)
+        return Range(
+            self.from_ms,
+            self.to_ms,
+            self.count,
+            self.outcome,
+            self.run,
+            self.reason,
+            self.version,
+            self.index,
+        )
+
+
+def shared_ledger(floor_ms: int, ranges: list[Range], spans: tuple[Span, ...]) -> Ledger:
+    """Builds a ledger from its stored form. Several jobs may share it."""
+    if not ranges:
+        return Ledger(floor_ms, spans, SHARED)
+    from_ms, to_ms, count, outcome, run, reason, version, index = astuple(ranges[-1])
+    newest = from_ms, to_ms, count, index, outcome, run, reason, version
+    return Ledger(floor_ms, spans, SHARED, ranges[:-1] or (), *newest)
 
 
 def _merge_left(ranges: list[Range], at: int, gone: list[Range]) -> bool:

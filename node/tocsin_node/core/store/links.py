@@ -35,8 +35,9 @@ class Links:
             for queue, count in Counter(map(_queue_of, jobs)).items():
                 self.count_queue(queue, namespace, count)
             return
-        for job in jobs:
-            self.count_queue(job.template.queue, job.name.partition("/")[0], 1)
+        pairs = Counter([(job.template.queue, job.name.partition("/")[0]) for job in jobs])
+        for (queue, user), count in pairs.items():
+            self.count_queue(queue, user, count)
 
     def count_queue(self, queue: str, namespace: str, count: int) -> None:
         users = self.queue_jobs.get(queue)
