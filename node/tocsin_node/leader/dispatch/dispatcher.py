@@ -47,6 +47,8 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 # log entry, and applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
 AHEAD_MAX = 50  # a proposal that creates more runs than this does not also grant them
+LATER_MS = 60_000  # a new leader dispatches before it loads the runs that wait longer than this
+LATER_STEP = 200  # how many of those it loads in each pass
 REGRANT_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
 # A grant can be rejected for these reasons without any bug, so they are not logged as errors, even
 # if the run looks ready when the result is handled. After RUN_NOT_FOUND or NOT_READY, the run looks
@@ -82,6 +84,7 @@ class Dispatcher(LeaderLoop):
         self.paces = Paces(replica, self.sessions)
         # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
+        self._later: deque[str] = deque()  # those that are left to load between grants
         self.upcoming: Callable[[], int] = lambda: 0  # counts due jobs that have yet to fire
         self._causes: Causes | None = None  # a cache for `explain`, dropped when the state changes
         self.begun_ms = 0  # start of this term, on the monotonic clock
@@ -176,6 +179,7 @@ class Dispatcher(LeaderLoop):
         self._placement, self._inherited = Placement(self._replica), None
         self.sessions.reset(self._placement.ready)
         self.holders.clear()
+        self._later.clear()
 
     def _on_changes(self, changes: Changes) -> None:
         self._causes = None
@@ -209,12 +213,17 @@ class Dispatcher(LeaderLoop):
         """Proposes one batch of grants, then yields, or sleeps if nothing else can be granted."""
         placement, time_slice = self._placement, TimeSlice(self._replica.clock)
         if self._inherited is not None:
-            await time_slice.run(map(self._inherit, self._inherited))
+            async for names in time_slice.parts(self._inherited):
+                self._inherit(names)
             self._inherited = None
             # Check all blocked runs again. If a lease ended while the runs were being loaded above,
             # the dispatcher may have missed its end, and the runs that it blocked would stay
             # blocked.
             placement.recheck_all()
+        if self._later:
+            self._load_later()
+            self._wake.set()
+            await time_slice.pause()
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
             backlogs = self.sessions.backlogs
@@ -237,14 +246,25 @@ class Dispatcher(LeaderLoop):
         most_ms = SLEEP_MS_MAX if round_ms is None else round_ms
         return max(1, min(next_ms - self._replica.clock.now_ms(), most_ms))
 
-    def _inherit(self, name: str) -> None:
-        run = self._replica.state.runs.get(name)
-        if run is None or run.stage.end_time_ms is not None:
-            return
-        if run.name in self._replica.state.waiting:
-            self._placement.place((run,))
-        elif run.stage.lease is not None:
-            self._on_leased(run.stage, (name,))
+    def _inherit(self, names: list[str]) -> None:
+        state, soon_ms = self._replica.state, self._replica.clock.now_ms() + LATER_MS
+        waiting = []
+        for run in filter(None, map(state.runs.get, names)):
+            if run.stage.lease is not None:
+                self._on_leased(run.stage, (run.name,))
+            elif run.stage.ready_time_ms > soon_ms:
+                self._later.append(run.name)
+            elif run.name in state.waiting:
+                waiting.append(run)
+        self._placement.place(waiting)
+
+    def _load_later(self) -> None:
+        """Loads some of the runs that `_inherit` left, unless a change has placed them since."""
+        state, later = self._replica.state, self._later
+        names = [later.popleft() for _ in range(min(len(later), LATER_STEP))]
+        self._placement.place(
+            [state.runs[name] for name in names if name in state.waiting and not self.knows(name)]
+        )
 
     # -- grants ------------------------------------------------------------------------------------
 
