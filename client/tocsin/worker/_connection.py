@@ -254,8 +254,9 @@ class Connection:
             if silence >= SUSPECT_AFTER and not self._turn():
                 stream.suspect()
             elif since is None:
-                for pool in (self._first_pool, self._pool):
-                    await pool.close_unused()
+                await self._pool.close_unused(keep=self._pool.leader)  # a relayed stream needs it
+                if self._first_pool is not self._pool:
+                    await self._first_pool.close_unused()
                 if self.pace is not None and self._asked_time is None:
                     await woken(self._watch, RESTING_TICK)
 

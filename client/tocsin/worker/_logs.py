@@ -26,6 +26,7 @@ from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound, Unavailable
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._output import RESULT_BYTES_MAX
+from tocsin.worker._pace import Pace, woken
 from tocsin.worker._spool import Budget, Spool
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ FIRST_UPLOAD_S = 1.0
 # Seconds between two uploads of a running attempt's log, unless a full chunk is waiting.
 UPLOAD_EVERY_S = 0.5
 TICK_S = 0.1
+RESTING_TICK_S = 30.0  # while there is no log
 RETRY_S = 1.0
 GIVE_UP_S = 600.0  # a log still unsent this many seconds after its attempt ended is dropped
 FLUSH_S = 10.0  # how long a stopping worker waits for uploads
@@ -93,11 +95,16 @@ class Uploader:
     """Buffers and uploads the logs of a worker's attempts.
 
     Uploads run on a background thread, which starts when an attempt first writes output.
+
+    Attributes:
+        pace: returns the worker's pace. A paced worker keeps no idle connection for its logs.
     """
 
     def __init__(
         self, pool: Callable[[], Router], find_urls: Callable[[Router, float], Awaitable[list[str]]]
     ) -> None:
+        self.pace: Callable[[], Pace | None] = lambda: None
+        self._wake: Callable[[], object] | None = None  # set while the thread rests
         self._find_urls = find_urls
         self._new_pool = pool
         self._pid = os.getpid()
@@ -130,6 +137,7 @@ class Uploader:
     async def close(self, within: float = FLUSH_S) -> None:
         """Waits for the remaining logs to upload, until one fails or `within` seconds pass."""
         self._closing, self._retry_at = True, 0.0
+        self._end_rest()
         deadline = time.monotonic() + within
         try:
             while self._thread and self._thread.is_alive() and time.monotonic() < deadline:  # noqa: ASYNC110
@@ -145,6 +153,7 @@ class Uploader:
             for entry in ended[: LOGS_MAX // 10]:
                 self._drop(entry)
         entry = self._logs[lease.key] = _Log(lease, Spool(self._budget))
+        self._end_rest()
         if self._thread is None:
             thread = threading.Thread(
                 target=lambda: asyncio.run(self._serve()), name="tocsin-logs", daemon=True
@@ -161,6 +170,25 @@ class Uploader:
             entry.rejected = True
             entry.spool.release(entry.spool.size)
 
+    def _end_rest(self) -> None:
+        with self._lock:
+            wake, self._wake = self._wake, None
+            if wake is not None:
+                wake()
+
+    async def _rest(self, pool: Router) -> None:
+        """Sleeps while there is no log, for at most `RESTING_TICK_S`."""
+        pace, event, loop = self.pace(), asyncio.Event(), asyncio.get_running_loop()
+        pool.endpoints.follow_members(None if pace is None else pace.membership_index)
+        with self._lock:
+            if self._logs or self._closing:
+                return
+            self._wake = lambda: loop.call_soon_threadsafe(event.set)
+        await woken(event, RESTING_TICK_S)
+        self._end_rest()
+        if pace is not None and not self._logs:
+            await pool.endpoints.close_unused()
+
     async def _serve(self) -> None:
         quiet_poller(asyncio.get_running_loop())
         pool = self._new_pool()
@@ -173,6 +201,7 @@ class Uploader:
                 due = [entry for entry in self._logs.copy().values() if self._is_due(entry)]
                 if not due or time.monotonic() < self._retry_at:
                     await asyncio.sleep(TICK_S)
+                    await self._rest(pool)
                     continue
                 try:
                     await self._upload_all(pool, due)

@@ -31,7 +31,7 @@ from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, RESTING_TICK, TICK, Connection
 from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
-from tocsin.worker._pace import pace_of, woken
+from tocsin.worker._pace import Pace, pace_of, woken
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
 from tocsin.worker._sharing import Share
@@ -154,6 +154,9 @@ class Session:
     def running(self) -> list[str]:
         """Returns the names of the runs whose handlers are executing, or are about to start."""
         return [run for run, _ in list(self._running)]
+
+    def pace(self) -> Pace | None:
+        return self._connection.pace
 
     def pending(self) -> bool:
         """Whether there are unstarted assignments, or unacknowledged reports or checkpoints."""

@@ -396,6 +396,7 @@ class Worker(Application):
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Router(nodes(), pings_rarely=True), log_urls), FLUSH_S
         session = self._open(lambda: Router(nodes(), pings_rarely=True), logs=logs)
+        logs.pace = session.home.pace
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         thread = threading.Thread(
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True

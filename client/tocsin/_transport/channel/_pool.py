@@ -423,10 +423,10 @@ class Pool:
             for link in links:
                 await link.stubs.channel.close()
 
-    async def close_unused(self) -> None:
-        """Closes the channels without calls, except the leader's. Each costs its node a socket."""
+    async def close_unused(self, keep: str | None = None) -> None:
+        """Closes the channels without calls, except one node's. Each costs its node a socket."""
         for node, link in list(self._links.items()):
-            if not link.calls and node != self.leader:
+            if not link.calls and node != keep:
                 self._retire(node)
         await self._close_retired()
 

@@ -20,7 +20,7 @@ from tocsin_node.shards.moving.survey import MoveReporter
 from tocsin_node.shards.procedures import Peers, Procedures
 from tocsin_node.shards.service import ShardService
 
-STOP_S = 2.0  # two heartbeats, in which a worker learns that it must stop a handler
+STOP_S = 3.5  # in which even a paced worker sends a heartbeat, and learns that it must stop
 
 
 def add_moves(
