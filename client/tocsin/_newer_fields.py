@@ -53,6 +53,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     },
     8: {
         "CreateJobRequest": ("restored",),
+        "ExportRunsRequest": ("with_archived",),
         "MoveRunsRequest": ("current_definition",),
         "TriggerJobRequest": _KEY,
         "TriggerJobLaterRequest": _KEY,

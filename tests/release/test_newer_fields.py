@@ -29,7 +29,12 @@ EXEMPT = {
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.short_leases ListWorkersRequest.queue
+        ListStallsRequest.notifications ListStallsRequest.undone
+        ListStallsRequest.short_leases ListWorkersRequest.queue
+    """,
+    "an older node has no archive, and answers as one whose archive is off": """
+        GetRunRequest.with_archived ListRunsRequest.with_archived GetJobGridRequest.with_archived
+        GetChildGridRequest.with_archived GetDurationsRequest.with_archived
     """,
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate

@@ -308,14 +308,14 @@ class FakeClient:
         self._note("explain", name, time, stale_ok=stale_ok)
         return self.stories
 
-    def get_run(self, name: str, *, stale_ok: bool = False) -> Run:
+    def get_run(self, name: str, *, stale_ok: bool = False, **_: object) -> Run:
         self._note("get_run", name, stale_ok=stale_ok)
         if not self.runs:
             raise NotFound(f"no run {name}", reason="RUN_NOT_FOUND")
         return self.runs[0]
 
     def list_runs(
-        self, parent: str = "", filter: str = "", *, stale_ok: bool = False
+        self, parent: str = "", filter: str = "", *, stale_ok: bool = False, **_: object
     ) -> Iterator[Run]:
         self._note("list_runs", parent, filter, stale_ok=stale_ok)
         return iter(self.runs)

@@ -35,6 +35,7 @@ from tocsin.types import (
     EventKind,
     Job,
     JobAlert,
+    JobChange,
     JobResult,
     MisfirePolicy,
     Notify,
@@ -340,6 +341,17 @@ def _pause_cause(message: job_pb2.Job) -> PauseCause | None:
 
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:
     return Applied(job=from_job(message.job), created=message.created, changed=message.changed)
+
+
+def from_job_change(message: job_pb2.JobChange) -> JobChange:
+    return JobChange(
+        kind=message.kind,
+        time=from_timestamp(message.time),
+        principal=message.principal,
+        before=from_job(message.before) if message.HasField("before") else None,
+        after=from_job(message.after) if message.HasField("after") else None,
+        before_restore=message.before_restore,
+    )
 
 
 def from_job_results(response: job_pb2.ApplyJobsResponse, names: Iterable[str]) -> list[JobResult]:

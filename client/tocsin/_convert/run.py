@@ -69,6 +69,8 @@ def from_run(message: run_pb2.Run) -> Run:
         superseded=message.superseded,
         replaced=message.replaced,
         kept=message.kept,
+        archived=message.archived,
+        before_restore=message.before_restore,
         uncounted_drains_left=message.uncounted_drains_left,
         start_deadline_time=optional_time(message, "start_deadline_time"),
         parent=message.parent,

@@ -10,7 +10,7 @@ from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import payload_words, words_of
 from tocsin._specs.times import shown_instant
 from tocsin.errors import NotFound
-from tocsin.types import Applied, Job
+from tocsin.types import Applied, Job, JobChange
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -72,6 +72,22 @@ def change_of(client: Client, written: Job, applied: Applied) -> Change:
 def difference_lines(old: Job, new: Job) -> list[str]:
     """The settings that differ, as `job diff` prints them."""
     return Change(old.name, False, {}, _changed_words(old, new), ((), ())).lines()[1:]
+
+
+def history_lines(change: JobChange) -> list[str]:
+    """What a past change did. A job's first known definition lists its schedule and work."""
+    old, new = change.before, change.after
+    if new is None:
+        return []
+    if old is None:
+        brief = Job(
+            name=new.name, handler=new.handler, payload=new.payload, schedules=new.schedules
+        )
+        words = _changed_words(Job(name=new.name, handler=""), brief)
+        lines = Change(new.name, True, {}, words, ((), ())).lines()[1:]
+        return lines + ["  (the earlier definition is not known)"] * (change.kind != "created")
+    is_hidden = old.payload_hidden or new.payload_hidden
+    return difference_lines(old, new) + ["  (the payload needs the operator role)"] * is_hidden
 
 
 def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None]]:

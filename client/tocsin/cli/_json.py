@@ -76,6 +76,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Job: job_pb2.Job,
     types.JobAlert: job_pb2.JobAlert,
     types.JobAudit: job_pb2.JobAudit,
+    types.JobChange: job_pb2.JobChange,
     types.Member: cluster_pb2.Member,
     types.Notify: job_pb2.Notify,
     types.OccurrenceRange: job_pb2.OccurrenceRange,

@@ -28,26 +28,33 @@ def may_be_job(name: str) -> bool:
     return is_job(name) or bool(_JOB_PART.fullmatch(name.partition("/")[2]))
 
 
-def resolve_run(client: Client, name: str, *, key: str | None = None, stale: bool = False) -> str:
+def resolve_run(
+    client: Client,
+    name: str,
+    *,
+    key: str | None = None,
+    stale: bool = False,
+    archived: bool = False,
+) -> str:
     """A run's name unchanged, or the name of a job's newest run, with `key` if given.
 
     Raises:
         NotFound: there is no such job, or it has no runs.
     """
     if key is not None:
-        return client.get_by_key(name, key, stale_ok=stale).name
+        return client.get_by_key(name, key, stale_ok=stale, with_archived=archived).name
     if not may_be_job(name):
         return name
     if _RUN_PART.fullmatch(name.partition("/")[2]):  # ops/manual-backup could be either
         try:
-            return client.get_run(name, stale_ok=stale).name
+            return client.get_run(name, stale_ok=stale, with_archived=archived).name
         except (NotAllowed, NotFound) as error:
             try:
                 client.get_job(name, stale_ok=stale)
             except (NotAllowed, NotFound):
                 raise error from None
     job = parent_of(name)
-    for run in client.list_runs(job, stale_ok=stale):
+    for run in client.list_runs(job, stale_ok=stale, with_archived=archived):
         return run.name
     client.get_job(job, stale_ok=stale)
     raise NotFound(
@@ -55,6 +62,14 @@ def resolve_run(client: Client, name: str, *, key: str | None = None, stale: boo
         reason="RUN_NOT_FOUND",
         hint=f"start one with tocsin job trigger {job}",
     )
+
+
+def read_run(client: Client, name: str, *, key: str | None = None, stale: bool = False) -> Run:
+    """The run that `resolve_run` names, from memory or the archive."""
+    if key is not None:
+        return client.get_by_key(name, key, stale_ok=stale, with_archived=True)
+    name = resolve_run(client, name, stale=stale, archived=True)
+    return client.get_run(name, stale_ok=stale, with_archived=True)
 
 
 def refuse_parent(run: Run) -> Run:

@@ -15,7 +15,8 @@ from tocsin.cli import _complete, _files, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_exists, parent_of
 from tocsin.cli._options import Settings, cluster_options, pass_settings
-from tocsin.types import ExportPage
+from tocsin.cli._reach import note_reach
+from tocsin.types import ArchiveReach, ExportPage
 
 GAP_EXIT_CODE = 4
 CURSOR_BYTES_MAX = 4_096
@@ -35,6 +36,7 @@ _GAP = (
     metavar="TERMS",
     help="Only runs that match all terms, such as 'state=FAILED label.team=pay'.",
 )
+@click.option("--archived", is_flag=True, help="Export from the archive, which has older runs too.")
 @click.option("-f", "--follow", is_flag=True, help="Keep exporting runs as they end, until Ctrl-C.")
 @click.option("--cursor", default="", metavar="CURSOR", help="Resume after an earlier export.")
 @click.option(
@@ -53,13 +55,14 @@ def export(
     *,
     job: str,
     filter_: str,
+    archived: bool,
     follow: bool,
     cursor: str,
     cursor_file: Path | None,
 ) -> None:
     """Print the finished runs of JOB, of a namespace (billing/), or of all jobs, oldest first.
 
-    Each line is one run, as in `tocsin run get -o json`. Resume with the same JOB and --filter.
+    Each line is one run, as in `tocsin run get -o json`. Resume with the same JOB and options.
     Without --cursor-file, the cursor is printed on standard error at the end.
 
     If runs were evicted before they could be exported, a gap is reported on standard error and the
@@ -75,14 +78,24 @@ def export(
             raise click.UsageError("give either --cursor or --cursor-file")
         cursor = _load(cursor_file)
     resumed, had_gap, gap_reported = bool(cursor), False, False
+    reported: set[str] = set()
+
+    def note_once(reach: ArchiveReach) -> None:
+        if reach.problem not in reported:
+            reported.add(reach.problem)
+            note_reach([reach])
+
     with settings.client() as client:
         parent = parent_of(job)
         if not resumed:
             check_exists(client, parent)
         try:
-            for page in client.export_runs(parent, filter_, cursor, follow=follow):
+            pages = client.export_runs(
+                parent, filter_, cursor, follow=follow, with_archived=archived, on_reach=note_once
+            )
+            for page in pages:
                 if page.gap and not gap_reported:
-                    _output.note(_GAP)
+                    _output.note("gap: the archive may lack some runs" if archived else _GAP)
                 had_gap = had_gap or page.gap
                 gap_reported = (gap_reported or page.gap) and not page.caught_up
                 _print(page)

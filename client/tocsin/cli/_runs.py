@@ -71,6 +71,8 @@ def print_run(run: Run) -> None:
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),
+            *([("archived", "it cannot be retried")] if run.archived else []),
+            *([("cluster", "the one before a restore")] if run.before_restore else []),
             *([("why", run.state_reason)] if run.state_reason else []),
             *([("blocked by", run.blocked_by)] if run.blocked_by else []),
             ("cause", run.cause),

@@ -59,7 +59,7 @@ def logs(
     """
     with settings.client() as client:
         if key is not None:
-            name = _names.resolve_run(client, name, key=key)
+            name = _names.resolve_run(client, name, key=key, archived=True)
         run = _run_name(client, name, follow)
         _print(client.read_log(run, attempt=attempt, follow=follow))
 
@@ -67,7 +67,7 @@ def logs(
 def _run_name(client: Client, name: str, follow: bool) -> str:
     if not _names.is_job(name):
         try:
-            found = client.get_run(name)
+            found = client.get_run(name, with_archived=True)
         except (NotFound, InvalidArgument, NotAllowed):
             # Two parts can also be a namespace and a job.
             if name.count("/") != 1 or not _JOB_PART.fullmatch(name.partition("/")[2]):
@@ -75,7 +75,7 @@ def _run_name(client: Client, name: str, follow: bool) -> str:
         else:
             return _names.refuse_parent(found).name
     job, chosen = _names.parent_of(name), ""
-    for run in client.list_runs(job):
+    for run in client.list_runs(job, with_archived=True):
         if not chosen:
             _names.refuse_parent(run)
         is_over = run.end_time is not None

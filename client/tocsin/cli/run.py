@@ -24,6 +24,7 @@ from tocsin.cli._names import (
     is_job,
     may_be_job,
     parent_of,
+    read_run,
     refuse_parent,
     resolve_run,
     suggesting_namespace,
@@ -40,12 +41,13 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
+from tocsin.cli._reach import note_reach
 from tocsin.cli._run_export import export
 from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotAllowed, NotFound
-from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
+from tocsin.types import ArchiveReach, ItemResult, Run, RunCause, RunState, WideChange
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -108,6 +110,7 @@ run.add_command(reschedule)
 )
 @click.option("--key", type=KEY, help="Only runs with this key. Needs the operator role.")
 @filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
+@click.option("--no-archived", is_flag=True, help="Leave out the runs that only the archive has.")
 @stale_option
 @click.option(
     "--limit",
@@ -131,6 +134,7 @@ def list_(
     params: dict[str, str],
     key: str | None,
     filter_: str,
+    no_archived: bool,
     stale: bool,
     limit: int,
 ) -> None:
@@ -154,13 +158,20 @@ def list_(
             filter_,
         ]
     ).strip()
+    reaches: list[ArchiveReach] = []
     with settings.client() as client:
         parent = parent_of(job)
         if parent_run is not None:
-            run = client.get_run(resolve_run(client, parent_run, stale=stale), stale_ok=stale)
+            run = read_run(client, parent_run, stale=stale)
             parent, wanted = parent or run.job, f"parent={run.name} {wanted}".strip()
         with suggesting_namespace(client, parent, stale=stale):
-            found = client.list_runs(parent=parent, filter=wanted, stale_ok=stale)
+            found = client.list_runs(
+                parent=parent,
+                filter=wanted,
+                stale_ok=stale,
+                with_archived=not no_archived,
+                on_reach=reaches.append,
+            )
             runs = list(islice(found, limit + 1) if limit else found)
         if not runs:
             check_exists(client, parent, stale=stale)
@@ -176,7 +187,12 @@ def list_(
             Column("RUN", lambda run: run.name),
             *([Column("KEY", _key)] if any(run.key for run in runs) else []),
             Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not differs),
-            Column("STATE", lambda run: run.state + " (partial)" * bool(run.only)),
+            Column(
+                "STATE",
+                lambda run: (
+                    run.state + " (partial)" * bool(run.only) + " (archived)" * run.archived
+                ),
+            ),
             Column(
                 "ATTEMPTS",
                 lambda run: "-" if run.children else f"{run.attempt_count}/{run.max_attempts}",
@@ -208,6 +224,7 @@ def list_(
             "DUE",
         ),
     )
+    note_reach(reaches)
 
 
 def _key(run: Run) -> str:
@@ -238,10 +255,7 @@ def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> No
       tocsin run get hello --key order-7
     """
     with settings.client() as client:
-        if key is None:
-            found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
-        else:
-            found = client.get_by_key(name, key, stale_ok=stale)
+        found = read_run(client, name, key=key, stale=stale)
     _output.show_object(
         settings, lambda: as_json(found), name=found.name, text=lambda: print_run(found)
     )
@@ -265,7 +279,7 @@ def output_(settings: Settings, /, *, name: str, key: str | None, stale: bool) -
       tocsin run output hello/20261129T070000Z > report.txt
     """
     with settings.client() as client:
-        found = client.get_run(resolve_run(client, name, key=key, stale=stale), stale_ok=stale)
+        found = read_run(client, name, key=key, stale=stale)
         refuse_parent(found)
         if (
             found.attempts
@@ -602,7 +616,7 @@ def retry(
     if key is not None:
         job = _job_of_key(names, bulk)
         with settings.client() as client:
-            names = [resolve_run(client, job, key=key)]
+            names = [resolve_run(client, job, key=key, archived=True)]
     elif _by_filter(names, bulk["filter_"], bulk["job"]):
         if "state=RETRY_WAIT" in bulk["filter_"].split():
             _output.note(_BACKOFF_HINT)

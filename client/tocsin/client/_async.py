@@ -17,6 +17,7 @@ from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
 from tocsin.client._fences import FenceCalls
 from tocsin.client._graph import GraphCalls
+from tocsin.client._history import HistoryCalls
 from tocsin.client._jobs import JobCalls
 from tocsin.client._keys import KeyCalls
 from tocsin.client._logs import LogCalls
@@ -37,6 +38,7 @@ Endpoints = str | Path | Sequence[str] | None
 
 class AsyncClient(
     JobCalls,
+    HistoryCalls,
     RepairCalls,
     RecoveryCalls,
     RunCalls,

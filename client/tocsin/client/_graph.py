@@ -61,6 +61,7 @@ class GraphCalls(ServiceCalls):
         time_zone: str = "UTC",
         max_jobs: int = GRID_PAGE_SIZE,
         stale_ok: bool = False,
+        with_archived: bool = False,
     ) -> JobGrid:
         """Returns the state of each job of a pipeline or namespace in each day or hour.
 
@@ -72,6 +73,7 @@ class GraphCalls(ServiceCalls):
             period: `day` or `hour`.
             time_zone: The IANA zone in which the periods begin.
             max_jobs: How many jobs to return. A pipeline gives at most 100.
+            with_archived: Let cells name archived runs.
 
         Raises:
             NotFound: The job does not exist.
@@ -81,7 +83,11 @@ class GraphCalls(ServiceCalls):
             [('default/report', 30)]
         """
         request = overview_pb2.GetJobGridRequest(
-            name=name, period=period, time_zone=time_zone, stale_ok=stale_ok
+            name=name,
+            period=period,
+            time_zone=time_zone,
+            stale_ok=stale_ok,
+            with_archived=with_archived,
         )
         for field, time in ((request.from_time, from_time), (request.to_time, to_time)):
             if time is not None:

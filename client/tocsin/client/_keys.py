@@ -15,8 +15,13 @@ from tocsin.v1 import job_pb2
 
 
 class KeyCalls(ServiceCalls):
-    async def get_by_key(self, job: str, key: str, *, stale_ok: bool = False) -> Run:
+    async def get_by_key(
+        self, job: str, key: str, *, stale_ok: bool = False, with_archived: bool = False
+    ) -> Run:
         """Returns the newest run that was triggered with a key. Needs the operator role.
+
+        Args:
+            with_archived: Look in the archive if the run is no longer in memory.
 
         Raises:
             NotFound: The job does not exist (`JOB_NOT_FOUND`), or the key has no run or its newest
@@ -27,7 +32,9 @@ class KeyCalls(ServiceCalls):
             >>> print(client.get_by_key("report", "order-7").state)
             PENDING
         """
-        request = job_pb2.GetByKeyRequest(name=to_name(job), key=to_key(key), stale_ok=stale_ok)
+        request = job_pb2.GetByKeyRequest(
+            name=to_name(job), key=to_key(key), stale_ok=stale_ok, with_archived=with_archived
+        )
         with needing_release("0.5.0", "find a run by its key", ""):
             found = await self._pool.call(lambda s: s.jobs.GetByKey, request, within=self.timeout)
         return _convert.from_run(found.run)

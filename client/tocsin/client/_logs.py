@@ -79,7 +79,7 @@ class LogCalls(ServiceCalls):
     async def _attempt(
         self, name: str, number: int, wait: bool
     ) -> tuple[run_pb2.Run, run_pb2.Attempt]:
-        request = run_pb2.GetRunRequest(name=name)
+        request = run_pb2.GetRunRequest(name=name, with_archived=True)
         skipped = None  # the attempt that had already ended when the wait began
         is_first = True
         while True:

@@ -15,9 +15,16 @@ from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._filter_warnings import undeclared
+from tocsin.client._history import report_reach
 from tocsin.client._names import to_name
-from tocsin.errors import DeadlineExceeded, Overloaded, RevisionCompacted, Unavailable
-from tocsin.types import ExportPage, ItemResult, Run, RunChanges, WideChange
+from tocsin.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    Overloaded,
+    RevisionCompacted,
+    Unavailable,
+)
+from tocsin.types import ArchiveReach, ExportPage, ItemResult, Run, RunChanges, WideChange
 from tocsin.v1 import run_pb2
 
 Progress = Callable[[WideChange], None]
@@ -32,8 +39,13 @@ class RunCalls(ServiceCalls):
     repeating the request with the same request id.
     """
 
-    async def get_run(self, name: str, *, stale_ok: bool = False) -> Run:
+    async def get_run(
+        self, name: str, *, stale_ok: bool = False, with_archived: bool = False
+    ) -> Run:
         """Returns the run named `namespace/job/run`.
+
+        Args:
+            with_archived: Look in the archive if the run is no longer in memory.
 
         Raises:
             NotFound: The run does not exist or is no longer retained.
@@ -43,12 +55,20 @@ class RunCalls(ServiceCalls):
             >>> client.get_run(name).job
             'default/report'
         """
-        request = run_pb2.GetRunRequest(name=name, stale_ok=stale_ok, with_payload=True)
+        request = run_pb2.GetRunRequest(
+            name=name, stale_ok=stale_ok, with_payload=True, with_archived=with_archived
+        )
         response = await self._pool.call(lambda s: s.runs.GetRun, request, within=self.timeout)
         return _convert.from_run(response.run)
 
     async def list_runs(
-        self, parent: str = "", filter: str = "", *, stale_ok: bool = False
+        self,
+        parent: str = "",
+        filter: str = "",
+        *,
+        stale_ok: bool = False,
+        with_archived: bool = False,
+        on_reach: Callable[[ArchiveReach], None] | None = None,
     ) -> AsyncIterator[Run]:
         """Iterates over runs, newest first, fetching them in pages.
 
@@ -56,6 +76,9 @@ class RunCalls(ServiceCalls):
             parent: A job as `namespace/job`, a namespace, or empty for all jobs.
             filter: Space-separated terms that must all match, such as `state=FAILED queue=slow
                 label.team=pay` or `ended>=2026-11-29T07:00:00Z`.
+            with_archived: Also list the runs that only the archive has.
+            on_reach: Called for each page with how much history it covers, unless the archive is
+                off. `Client` calls it on its background thread.
 
         Example:
             >>> run = client.trigger("report", request_id="1").wait(timeout=60)
@@ -63,10 +86,15 @@ class RunCalls(ServiceCalls):
             ['default/report/manual-1']
         """
         request = run_pb2.ListRunsRequest(
-            parent=to_name(parent), filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
+            parent=to_name(parent),
+            filter=filter,
+            page_size=PAGE_SIZE,
+            stale_ok=stale_ok,
+            with_archived=with_archived,
         )
         is_empty = True
         async for page in self._pages(lambda s: s.runs.ListRuns, request):
+            report_reach(page, on_reach)
             for run in page.runs:
                 is_empty = False
                 yield _convert.from_run(run)
@@ -127,7 +155,14 @@ class RunCalls(ServiceCalls):
                 revision = from_revision = 0
 
     async def export_runs(
-        self, parent: str = "", filter: str = "", cursor: str = "", *, follow: bool = False
+        self,
+        parent: str = "",
+        filter: str = "",
+        cursor: str = "",
+        *,
+        follow: bool = False,
+        with_archived: bool = False,
+        on_reach: Callable[[ArchiveReach], None] | None = None,
     ) -> AsyncIterator[ExportPage]:
         """Yields the finished runs of a job or namespace (or all) in pages, oldest end first.
 
@@ -140,24 +175,36 @@ class RunCalls(ServiceCalls):
                 oldest retained run.
             follow: Do not stop when caught up. Once the first page has arrived, this also waits
                 out any time without a leader.
+            with_archived: Export from the archive. Such an export has its own cursors.
+            on_reach: As for `list_runs`.
 
         Raises:
             InvalidArgument: The cursor belongs to another export.
+            FailedPrecondition: `with_archived` is set, and the archive is off or unavailable.
         """
         request = run_pb2.ExportRunsRequest(
-            parent=to_name(parent), filter=filter, cursor=cursor, page_size=PAGE_SIZE
+            parent=to_name(parent),
+            filter=filter,
+            cursor=cursor,
+            page_size=PAGE_SIZE,
+            with_archived=with_archived,
         )
+        await self._require_fields(request)
         began = False
         while True:
             try:
                 page = await self._pool.call(
                     lambda s: s.runs.ExportRuns, request, within=self.timeout
                 )
-            except (DeadlineExceeded, Overloaded, Unavailable):
-                if not (follow and began):
+            except (DeadlineExceeded, Overloaded, Unavailable, FailedPrecondition) as error:
+                is_final = (
+                    isinstance(error, FailedPrecondition) and error.reason != "ARCHIVE_UNAVAILABLE"
+                )
+                if is_final or not (follow and began):
                     raise
                 await asyncio.sleep(EXPORT_POLL_S)
                 continue
+            report_reach(page, on_reach)
             if page.runs or page.gap or page.cursor != request.cursor or not began:
                 runs = tuple(map(_convert.from_run, page.runs))
                 yield ExportPage(

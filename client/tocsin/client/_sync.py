@@ -184,6 +184,8 @@ class Client:
     resume_job = _blocking(AsyncClient.resume_job)
     trigger = _blocking(AsyncClient.trigger, _run_handle)
     trigger_many = _blocking(AsyncClient.trigger_many, _run_handles)
+    job_history = _blocking(AsyncClient.job_history)
+    jobs_as_of = _blocking(AsyncClient.jobs_as_of)
     preview = _blocking(AsyncClient.preview)
     list_occurrences = _blocking(AsyncClient.list_occurrences)
     audit_jobs = _blocking(AsyncClient.audit_jobs)

@@ -45,6 +45,7 @@ from tocsin.types._runs import (
 )
 from tocsin.types._recovery import HandledJob
 from tocsin.types._repairs import JobRepair, Repair, RepairProblem
+from tocsin.types._history import ArchiveReach, JobChange
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
 from tocsin.types._queues import RateLimit, Queue
 from tocsin.types._occurrences import (
@@ -65,6 +66,7 @@ __all__ = [
     "After",
     "AfterCondition",
     "Applied",
+    "ArchiveReach",
     "Attempt",
     "AttemptDetails",
     "AttemptError",
@@ -89,6 +91,7 @@ __all__ = [
     "Job",
     "JobAlert",
     "JobAudit",
+    "JobChange",
     "JobRepair",
     "JobResult",
     "JobTimes",

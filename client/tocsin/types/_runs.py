@@ -185,6 +185,8 @@ class Run:
         superseded: A later trigger with the same key has created another run.
         replaced: A trigger found this waiting run under its key, and replaced its time and input.
         kept: A trigger with `keep_existing` found this waiting run, and left it unchanged.
+        archived: It is no longer in memory, and was read from the archive. It cannot be retried.
+        before_restore: It is archived, and ended in the cluster whose backup was restored.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -247,6 +249,8 @@ class Run:
     superseded: bool = field(default=False, compare=False)
     replaced: bool = field(default=False, compare=False)
     kept: bool = field(default=False, compare=False)
+    archived: bool = field(default=False, compare=False)
+    before_restore: bool = field(default=False, compare=False)
 
     @property
     def job(self) -> str:

@@ -56,6 +56,16 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ListJobsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobsResponse.FromString,
                 _registered_method=True)
+        self.ListJobChanges = channel.unary_unary(
+                '/tocsin.v1.JobService/ListJobChanges',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListJobChangesRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobChangesResponse.FromString,
+                _registered_method=True)
+        self.ListJobsAsOf = channel.unary_unary(
+                '/tocsin.v1.JobService/ListJobsAsOf',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListJobsAsOfRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobsAsOfResponse.FromString,
+                _registered_method=True)
         self.DeleteJob = channel.unary_unary(
                 '/tocsin.v1.JobService/DeleteJob',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.DeleteJobRequest.SerializeToString,
@@ -198,6 +208,22 @@ class JobServiceServicer(object):
 
     def ListJobs(self, request, context):
         """Lists jobs by name, in pages.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListJobChanges(self, request, context):
+        """Lists the archived changes to a job's definition, newest first, also for a deleted job. Fails
+        with FAILED_PRECONDITION (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListJobsAsOf(self, request, context):
+        """Lists the definitions that a job or namespace had at a past time, by name. Fails like
+        ListJobChanges, or with ARCHIVE_INCOMPLETE if the answer could be wrong or incomplete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -397,6 +423,16 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.ListJobs,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.ListJobsResponse.SerializeToString,
+            ),
+            'ListJobChanges': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListJobChanges,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobChangesRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListJobChangesResponse.SerializeToString,
+            ),
+            'ListJobsAsOf': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListJobsAsOf,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListJobsAsOfRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListJobsAsOfResponse.SerializeToString,
             ),
             'DeleteJob': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteJob,
@@ -619,6 +655,60 @@ class JobService(object):
             '/tocsin.v1.JobService/ListJobs',
             tocsin_dot_v1_dot_job__pb2.ListJobsRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.ListJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListJobChanges(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ListJobChanges',
+            tocsin_dot_v1_dot_job__pb2.ListJobChangesRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListJobChangesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListJobsAsOf(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ListJobsAsOf',
+            tocsin_dot_v1_dot_job__pb2.ListJobsAsOfRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListJobsAsOfResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -47,6 +47,14 @@ class JobServiceStub:
     """Returns a job. The read is strongly consistent unless `stale_ok` is set."""
     ListJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListJobsRequest, _job_pb2.ListJobsResponse]
     """Lists jobs by name, in pages."""
+    ListJobChanges: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListJobChangesRequest, _job_pb2.ListJobChangesResponse]
+    """Lists the archived changes to a job's definition, newest first, also for a deleted job. Fails
+    with FAILED_PRECONDITION (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE).
+    """
+    ListJobsAsOf: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListJobsAsOfRequest, _job_pb2.ListJobsAsOfResponse]
+    """Lists the definitions that a job or namespace had at a past time, by name. Fails like
+    ListJobChanges, or with ARCHIVE_INCOMPLETE if the answer could be wrong or incomplete.
+    """
     DeleteJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.DeleteJobRequest, _job_pb2.DeleteJobResponse]
     """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
     unless `cancel_active_runs` is set.
@@ -143,6 +151,14 @@ class JobServiceAsyncStub(JobServiceStub):
     """Returns a job. The read is strongly consistent unless `stale_ok` is set."""
     ListJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.ListJobsRequest, _job_pb2.ListJobsResponse]  # type: ignore[assignment]
     """Lists jobs by name, in pages."""
+    ListJobChanges: _aio.UnaryUnaryMultiCallable[_job_pb2.ListJobChangesRequest, _job_pb2.ListJobChangesResponse]  # type: ignore[assignment]
+    """Lists the archived changes to a job's definition, newest first, also for a deleted job. Fails
+    with FAILED_PRECONDITION (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE).
+    """
+    ListJobsAsOf: _aio.UnaryUnaryMultiCallable[_job_pb2.ListJobsAsOfRequest, _job_pb2.ListJobsAsOfResponse]  # type: ignore[assignment]
+    """Lists the definitions that a job or namespace had at a past time, by name. Fails like
+    ListJobChanges, or with ARCHIVE_INCOMPLETE if the answer could be wrong or incomplete.
+    """
     DeleteJob: _aio.UnaryUnaryMultiCallable[_job_pb2.DeleteJobRequest, _job_pb2.DeleteJobResponse]  # type: ignore[assignment]
     """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
     unless `cancel_active_runs` is set.
@@ -260,6 +276,26 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ListJobsResponse, _abc.Awaitable[_job_pb2.ListJobsResponse]]:
         """Lists jobs by name, in pages."""
+
+    @_abc_1.abstractmethod
+    def ListJobChanges(
+        self,
+        request: _job_pb2.ListJobChangesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ListJobChangesResponse, _abc.Awaitable[_job_pb2.ListJobChangesResponse]]:
+        """Lists the archived changes to a job's definition, newest first, also for a deleted job. Fails
+        with FAILED_PRECONDITION (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE).
+        """
+
+    @_abc_1.abstractmethod
+    def ListJobsAsOf(
+        self,
+        request: _job_pb2.ListJobsAsOfRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ListJobsAsOfResponse, _abc.Awaitable[_job_pb2.ListJobsAsOfResponse]]:
+        """Lists the definitions that a job or namespace had at a past time, by name. Fails like
+        ListJobChanges, or with ARCHIVE_INCOMPLETE if the answer could be wrong or incomplete.
+        """
 
     @_abc_1.abstractmethod
     def DeleteJob(

@@ -916,6 +916,7 @@ class GetJobGridRequest(_message.Message):
     MAX_JOBS_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    WITH_ARCHIVED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """A job, as `{namespace}/{job}`, or `{job}` in the namespace `default`, for the jobs that are
     linked to it through `needs` and `after`. Or `{namespace}/` for the jobs of a namespace. Required.
@@ -932,6 +933,8 @@ class GetJobGridRequest(_message.Message):
     """From the previous page of a namespace."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    with_archived: _builtins.bool
+    """Let cells name archived runs. Default: false."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """An instant in the first column. There can be 168 columns. Default: 30 days or 24 hours in all."""
@@ -951,10 +954,11 @@ class GetJobGridRequest(_message.Message):
         max_jobs: _builtins.int = ...,
         page_token: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        with_archived: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "max_jobs", b"max_jobs", "name", b"name", "page_token", b"page_token", "period", b"period", "stale_ok", b"stale_ok", "time_zone", b"time_zone", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "max_jobs", b"max_jobs", "name", b"name", "page_token", b"page_token", "period", b"period", "stale_ok", b"stale_ok", "time_zone", b"time_zone", "to_time", b"to_time", "with_archived", b"with_archived"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1142,19 +1146,23 @@ class GetChildGridRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    WITH_ARCHIVED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    with_archived: _builtins.bool
+    """Count archived children as `stored`. Default: false."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        with_archived: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_archived", b"with_archived"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1277,10 +1285,13 @@ class GetDurationsRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PERIOD_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    WITH_ARCHIVED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    with_archived: _builtins.bool
+    """Also examine archived runs. Default: false."""
     @_builtins.property
     def period(self) -> _duration_pb2.Duration:
         """Only runs that ended within this time before now: 1 ms to 3,660 days. Default: all."""
@@ -1291,10 +1302,11 @@ class GetDurationsRequest(_message.Message):
         name: _builtins.str = ...,
         period: _duration_pb2.Duration | None = ...,
         stale_ok: _builtins.bool = ...,
+        with_archived: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["period", b"period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "period", b"period", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "period", b"period", "stale_ok", b"stale_ok", "with_archived", b"with_archived"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1366,6 +1378,7 @@ class GetDurationsResponse(_message.Message):
     P99_FIELD_NUMBER: _builtins.int
     MAX_FIELD_NUMBER: _builtins.int
     TRUNCATED_FIELD_NUMBER: _builtins.int
+    REACH_FIELD_NUMBER: _builtins.int
     truncated: _builtins.bool
     """The period has more than 10,000 finished runs, and only the newest 10,000 were examined."""
     @_builtins.property
@@ -1388,6 +1401,10 @@ class GetDurationsResponse(_message.Message):
     def max(self) -> _duration_pb2.Duration:
         """Their longest duration."""
 
+    @_builtins.property
+    def reach(self) -> _run_pb2.ArchiveReach:
+        """Set for `with_archived`, unless the node has no archive."""
+
     def __init__(
         self,
         *,
@@ -1397,10 +1414,11 @@ class GetDurationsResponse(_message.Message):
         p99: _duration_pb2.Duration | None = ...,
         max: _duration_pb2.Duration | None = ...,
         truncated: _builtins.bool = ...,
+        reach: _run_pb2.ArchiveReach | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99", "reach", b"reach"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99", "truncated", b"truncated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "max", b"max", "p50", b"p50", "p90", b"p90", "p99", b"p99", "reach", b"reach", "truncated", b"truncated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -267,14 +267,22 @@ def _schedule(proto: job_pb2.Schedule, stored: Schedule) -> None:
     put_time(proto.end_time, stored.end_time_ms)
 
 
-def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0) -> run_pb2.Run:
+def run(
+    state: State,
+    stored: Run,
+    *,
+    waits_for: str = "",
+    progress: float = 0.0,
+    is_archived: bool = False,
+) -> run_pb2.Run:
     """Converts a run to its API message.
 
     Args:
         waits_for: why a waiting run has not started yet. Only the leader knows this.
         progress: the fraction done (0 to 1) that the worker reported. Only the leader knows this.
+        is_archived: the state no longer has the run, and may lack its definition.
     """
-    spec = state.spec_of(stored)
+    spec = stored.template if is_archived else state.spec_of(stored)
     proto = run_pb2.Run(
         name=stored.name,
         idempotency_key=idempotency_key(stored),
@@ -300,7 +308,9 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         erased=stored.stage.extra >= Extra.AGED,
         awaits_needs=stored.awaits_needs and stored.state is RunState.PENDING,
     )
-    if stored.state is not RunState.SUCCEEDED and (job := state.job(stored.job)) is not None:
+    if is_archived:
+        proto.archived = True
+    elif stored.state is not RunState.SUCCEEDED and (job := state.job(stored.job)) is not None:
         proto.outdated = job.version != stored.version and not same_execution(spec, job.spec)
     put_period(proto, stored.origin.period)
     put_input(proto, state, stored)

@@ -83,15 +83,15 @@ def decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | Non
         watermark, name = position[1].split(" ")
         cursor = Cursor(position[0], name, int(watermark))
     except (RequestError, ValueError):
-        raise _invalid(
+        raise invalid_cursor(
             "not a cursor of this export; resume with the same job or namespace and the same filter"
         ) from None
     if not 0 <= cursor.end_index <= state.index + 1:
-        raise _invalid("it is ahead of this cluster's log, so it belongs to another cluster")
+        raise invalid_cursor("it is ahead of this cluster's log, so it belongs to another cluster")
     return cursor
 
 
-def _invalid(message: str) -> RequestError:
+def invalid_cursor(message: str) -> RequestError:
     violation = Violation("cursor", message, "PAGE_TOKEN_INVALID")
     return RequestError("PAGE_TOKEN_INVALID", f"cursor: {message}", (violation,))
 

@@ -102,6 +102,7 @@ class RunFilter:
     reads_params: bool = False
     general_tests: tuple[RunTest, ...] = ()  # those that need only a run's job, cause and state
     key: str = ""  # if set, only runs with this key of a trigger match
+    terms: tuple[_Term, ...] = ()
 
     def may_match_dropped(self, job: Job) -> bool:
         """Whether a failed triggered run of a job could have matched before it was dropped."""
@@ -173,7 +174,15 @@ def run_filter(
     if words:
         tests.append(lambda run, spec: all(map(_run_text(run, spec, operates).__contains__, words)))
     reads_params = any(each.key == PARAM for each in terms)
-    return RunFilter(tuple(tests), with_children, parent, reads_params, tuple(general), key=key)
+    return RunFilter(
+        tuple(tests),
+        with_children,
+        parent,
+        reads_params,
+        tuple(general),
+        key=key,
+        terms=tuple(terms),
+    )
 
 
 def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
@@ -237,7 +246,7 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
     if term.operator == "=":
         if key == "delivery" and value in ("true", "false"):
             return lambda run, spec: (spec.notify is not None) is (value == "true")
-        if key == "job" and (name := _job(value)):
+        if key == "job" and (name := full_job_name(value)):
             return lambda run, spec: run.job == name
         if key == "namespace" and NAME_PART.fullmatch(value):
             return lambda run, spec: namespace_of(run.job) == value
@@ -287,7 +296,7 @@ def _child_test(term: _Term, faults: Violations) -> RunTest | None:
 
 
 def _time_test(term: _Term, faults: Violations) -> RunTest | None:
-    time_of, bound_ms = _TIMES[term.key], _instant(term.value)
+    time_of, bound_ms = _TIMES[term.key], instant_ms(term.value)
     if bound_ms is None or term.operator not in _COMPARE:
         allowed = f"{term.key} with <, <=, > or >= and a time such as 2026-11-29T07:00:00Z"
         _unknown(str(term), allowed, faults)
@@ -315,7 +324,7 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
         if value in ("true", "false") and key in _JOB_FLAGS:
             flag, wanted = _JOB_FLAGS[key], value == "true"
             return lambda job, state: flag(job, state) is wanted
-        if key == "job" and (name := _job(value)):
+        if key == "job" and (name := full_job_name(value)):
             return lambda job, state: job.name == name
         if key == "namespace" and NAME_PART.fullmatch(value):
             return lambda job, state: namespace_of(job.name) == value
@@ -325,7 +334,7 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
             return lambda job, state: job.spec.handler == value
         if key == "handler" and value.endswith("*") and HANDLER.fullmatch(value[:-1]):
             return lambda job, state: job.template.handler.startswith(value[:-1])
-        if key == "calendar" and (name := _job(value)):
+        if key == "calendar" and (name := full_job_name(value)):
             return lambda job, state: name in job.spec.exclusions
         if key == "key" and CONCURRENCY_KEY.fullmatch(value):
             return lambda job, state: job.spec.concurrency_key == value
@@ -385,12 +394,12 @@ def _unquoted(value: str) -> str:
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' else value
 
 
-def _job(value: str) -> str:
+def full_job_name(value: str) -> str:
     """The full job name, or "" if the value is not a valid one."""
     return job_name(value, "filter", Violations())
 
 
-def _instant(text: str) -> int | None:
+def instant_ms(text: str) -> int | None:
     """Parses a time to UTC milliseconds, or returns None. A date means midnight UTC."""
     if not _INSTANT.fullmatch(text):
         return None

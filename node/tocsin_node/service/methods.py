@@ -99,6 +99,8 @@ _ROWS = (
         p.viewer(p.of_parent),
         Scope.SPANS,
     ),
+    Method("JobService/ListJobChanges", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
+    Method("JobService/ListJobsAsOf", Effect.READ, Route.LEADER, p.viewer(p.of_parent)),
     Method("JobService/DeleteJob", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
     Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),

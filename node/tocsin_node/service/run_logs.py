@@ -14,23 +14,27 @@ from tocsin_node.core.model import namespace_of
 from tocsin_node.core.rules import capacity
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
-from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.access.leases import may_report
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history.runs import ArchivedRuns, OpenArchive
 
 
 class LogService(ServiceBase):
+    def __init__(self, replica: Replica, open_archive: OpenArchive) -> None:
+        super().__init__(replica)
+        self._open_archive = open_archive
+
     async def LocateLog(  # noqa: N802
         self, request: log_pb2.LocateLogRequest, context: CallContext
     ) -> log_pb2.LocateLogResponse:
         await self._fresh(request.stale_ok, context)
-        return _locate(self._replica, request, context.caller)
+        return await _locate(self._replica, request, context.caller, self._open_archive(context))
 
 
-def _locate(
-    replica: Replica, request: log_pb2.LocateLogRequest, caller: Caller
+async def _locate(
+    replica: Replica, request: log_pb2.LocateLogRequest, caller: Caller, archive: ArchivedRuns
 ) -> log_pb2.LocateLogResponse:
     response = log_pb2.LocateLogResponse(stores=log_stores(replica), principal=caller.name)
     if not request.run:
@@ -44,10 +48,10 @@ def _locate(
         caller.require(Role.OPERATOR, namespace_of(name), "to read logs")
     elif caller is not ANONYMOUS and not (token and may_report(state, caller, name, token)):
         raise RequestError("PERMISSION_DENIED", f"{caller.name} has no such attempt of {name}")
-    stored = state.runs.get(name)
+    stored = state.runs.get(name) if request.write else await archive.get(name)
     if stored is None:
         raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
-    run = _convert.run(state, stored)
+    run = archive.shown(stored)
     if run.erased:
         message = f"run {name} is older than limits.run_retention, so its logs are no longer kept"
         raise RequestError("RUN_NOT_FOUND", message, detail={"run": name})

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from google.rpc import code_pb2
 from msgspec.structs import replace
 
 from tocsin.v1 import run_pb2
@@ -52,6 +53,8 @@ from tocsin_node.service._sweeps import SLICE_RUNS, SweepRequest, Sweeps
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Caller, Role
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history import export as archived_export
+from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.node_limit import NodeLimit, holder
 
 HEARTBEAT_MS = 2_000  # time between an idle watch's heartbeats; the API promises at most 5 s
@@ -82,6 +85,7 @@ class RunService(ServiceBase):
         replica: Replica,
         slices: Slices,
         dispatcher: Dispatcher,
+        open_archive: OpenArchive,
         *,
         knows_leader: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -93,6 +97,7 @@ class RunService(ServiceBase):
         self._knows_leader = knows_leader
         self._slices = slices
         self._dispatcher = dispatcher
+        self.open_archive = open_archive
         self.sweeps = Sweeps(replica, slices)
         self._watches: set[_Watch] = set()
         self._watch_limit = NodeLimit(replica, shares.WATCHES, WATCHES_MAX)
@@ -123,17 +128,30 @@ class RunService(ServiceBase):
         name = admission.run_name(request.name, "name", faults)
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
+        request.name = name
+        return run_pb2.GetRunResponse(run=await self.read(request, context))
+
+    async def read(self, request: run_pb2.GetRunRequest, context: CallContext) -> run_pb2.Run:
+        """Returns one run by its full name. Call it after the read barrier."""
+        name, sees = request.name, context.caller.sees
+        if request.with_archived:
+            archive = self.open_archive(context)
+            if (found := await archive.get(name)) is not archive.state.runs.get(name):
+                proto = archive.shown(found)
+                if request.with_payload:
+                    with archive.optional():
+                        proto.payload = await archive.payload(found)
+                return proto
         run = self._replica.state.runs.get(name)
         if run is None:
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
-        sees = context.caller.sees
-        response = run_pb2.GetRunResponse(run=self.shown(run, sees))
+        proto = self.shown(run, sees)
         blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
         if blockage is not None and blockage.is_named:
-            response.run.blocked_by = blockage.run
+            proto.blocked_by = blockage.run
         if request.with_payload:
-            response.run.payload = self._replica.state.payload_of(run)
-        return response
+            proto.payload = self._replica.state.payload_of(run)
+        return proto
 
     async def ListRuns(  # noqa: N802
         self, request: run_pb2.ListRunsRequest, context: CallContext
@@ -167,17 +185,25 @@ class RunService(ServiceBase):
                 proto = self.shown(run)
                 if not page.takes(proto.ByteSize()):
                     assert last is not None, "the first run always fits"
-                    position = (last.create_time_ms, last.name)
-                    response.next_page_token = encode_token(position, *parameters)
+                    response.next_page_token = encode_token(_position(last), *parameters)
                     break
                 response.runs.append(proto)
                 last = run
+        if request.with_archived:
+            archive = self.open_archive(context)
+            if end := await archive.extend(response, parent, wanted, after=position, size=size):
+                response.next_page_token = encode_token(end, *parameters)
         return response
 
     async def ExportRuns(  # noqa: N802
         self, request: run_pb2.ExportRunsRequest, context: CallContext
     ) -> run_pb2.ExportRunsResponse:
         parent, wanted, page = await self.admit_export(request, context)
+        if request.with_archived:
+            archive, after = self.open_archive(context), archived_export.decode(request)
+            found = await archived_export.read(archive, after, parent, wanted, page)
+            found.response.cursor = archived_export.encode(request, found.scanned)
+            return found.response
         state, pace = self._replica.state, self._slices.begin()
         return await export_page(state, request, parent, wanted, page=page, pace=pace)
 
@@ -242,9 +268,8 @@ class RunService(ServiceBase):
                     ignore_needs=request.ignore_needs,
                     current_definition=current,
                 )
-                return run_pb2.RetryRunsResponse(
-                    **await self._would_change(names, refusal, context)
-                )
+                counts = await self._would_change(names, refusal, context)
+                return await self._explain_archived(run_pb2.RetryRunsResponse(**counts), context)
             response = run_pb2.RetryRunsResponse(
                 **await self._change_named(
                     request.request_id,
@@ -259,7 +284,7 @@ class RunService(ServiceBase):
                 log.info("needs were overridden for %d runs, first %s", len(retried), retried[0])
             if request.downstream:
                 response.downstream.extend(await self._retry_downstream(request, retried, context))
-            return response
+            return await self._explain_archived(response, context)
         sweep = _sweep_request(request, context.caller, faults, retry=True)
         sweep = dataclasses.replace(
             sweep, current_definition=current, ignore_needs=request.ignore_needs
@@ -268,6 +293,21 @@ class RunService(ServiceBase):
         response.dropped_count = await self.sweeps.dropped_count(sweep)
         if not response.in_progress:
             response.superseded_count = await self.sweeps.superseded_count(sweep)
+        return response
+
+    async def _explain_archived(
+        self, response: run_pb2.RetryRunsResponse, context: CallContext
+    ) -> run_pb2.RetryRunsResponse:
+        """Says what to do about the runs that were not found because they are archived."""
+        missing = [each for each in response.results if each.status.code == code_pb2.NOT_FOUND]
+        names = [(each.name, each.name) for each in missing]
+        rows = await self.open_archive(context).in_ranges(names, children=True)
+        for item, row in zip(missing, rows, strict=True):
+            if row is not None:
+                item.status.message = (
+                    f"run {row.name} is archived, so it cannot be retried; use tocsin job repair "
+                    "for a scheduled time, or tocsin job trigger with the run's input"
+                )
         return response
 
     async def RescheduleRun(  # noqa: N802

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from tocsin_node.group import RaftGroup
 from tocsin_node.service._pages import Slices
 from tocsin_node.service._tzdata import Tzdata
@@ -10,6 +12,7 @@ from tocsin_node.service.calendars import CalendarService
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
+from tocsin_node.service.history.runs import ArchivedRuns
 from tocsin_node.service.jobs.service import JobService
 from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.queues import QueueService
@@ -31,8 +34,13 @@ class Services:
     def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
         replica, dispatcher = group.replica, group.dispatcher
         self.slices = slices = Slices(replica.clock)
+        open_archive = partial(ArchivedRuns, replica, group.archive, slices)
         self.runs = RunService(
-            replica, slices, dispatcher, knows_leader=lambda: group.leadership.leader_id is not None
+            replica,
+            slices,
+            dispatcher,
+            open_archive,
+            knows_leader=lambda: group.leadership.leader_id is not None,
         )
         self.stalls = Stalls(
             replica,
@@ -47,18 +55,19 @@ class Services:
             group.zones,
             queue,
             self.stalls,
-            show_run=self.runs.shown,
+            get_run=self.runs.read,
+            open_archive=open_archive,
             proposer=dispatcher,
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,
         )
-        self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls)
+        self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
         self.usage = UsageService(replica, slices)
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.access = AccessService(replica, slices)
-        self.logs = LogService(replica)
+        self.logs = LogService(replica, open_archive)
         self.fences = FenceService(replica)
         self.calendars = CalendarService(replica, slices, group.zones)
         self.cluster = ClusterService(

@@ -113,6 +113,10 @@ ANSWERS: Mapping[str, Answer] = {
     "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "INTERNAL": Answer(code_pb2.INTERNAL, _nothing),
+    # The archive.
+    "ARCHIVE_OFF": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "ARCHIVE_UNAVAILABLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "ARCHIVE_INCOMPLETE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     # Access control.
     "UNAUTHENTICATED": Answer(code_pb2.UNAUTHENTICATED, _nothing),
     "PERMISSION_DENIED": Answer(code_pb2.PERMISSION_DENIED, _nothing),

@@ -7,6 +7,7 @@ import click
 from tocsin.cli._options import global_options
 from tocsin.cli.job import (
     backfill,
+    changes,
     control,
     create,
     delete,
@@ -29,6 +30,7 @@ from tocsin.cli.job import (
 @click.group(
     commands=[
         backfill.backfill,
+        changes.history,
         delete.delete,
         move_runs.move_runs,
         control.trigger,

@@ -53,6 +53,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.job import _prune
+from tocsin.cli.job.changes import as_of_option, jobs_as_of
 from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
@@ -293,9 +294,12 @@ def diff(
 @click.argument("names", nargs=-1, metavar="[JOB...]", shell_complete=_complete.jobs)
 @filter_option("jobs", "label.team=pay")
 @click.option("--full", is_flag=True, help="Include values that equal the cluster's defaults.")
+@as_of_option
 @cluster_options
 @pass_settings
-def export(settings: Settings, /, *, names: Sequence[str], filter_: str, full: bool) -> None:
+def export(
+    settings: Settings, /, *, names: Sequence[str], filter_: str, full: bool, as_of: datetime | None
+) -> None:
     """Print jobs as YAML documents for `tocsin job apply`.
 
     NAMESPACE/ selects a whole namespace. Without names, all jobs are exported. Applying the output
@@ -308,9 +312,11 @@ def export(settings: Settings, /, *, names: Sequence[str], filter_: str, full: b
       tocsin job export billing/ --full > billing.yaml
       tocsin job export --filter label.team=pay | tocsin job diff -f -
     """
+    if as_of and (filter_ or not names):
+        raise click.UsageError("--as-of needs a JOB or NAMESPACE/, and takes no --filter")
     show_local(False)
     with settings.client() as client:
-        jobs = _named(client, names, filter_)
+        jobs = jobs_as_of(client, names, as_of) if as_of else _named(client, names, filter_)
         if settings.output == "name":
             for job in jobs:
                 click.echo(job.name)

@@ -107,7 +107,14 @@ def grid(
     last = end and in_zone(end, str(zone), option="--through")
     with settings.client() as client:
         found = client.job_grid(
-            name, first, last, period=period, time_zone=str(zone), max_jobs=limit, stale_ok=stale
+            name,
+            first,
+            last,
+            period=period,
+            time_zone=str(zone),
+            max_jobs=limit,
+            stale_ok=stale,
+            with_archived=True,
         )
     if settings.output == "name":
         for row in found.rows:

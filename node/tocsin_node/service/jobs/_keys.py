@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
 from tocsin._convert.params import KEYS_MAX
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations
+from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import trigger_key
 from tocsin_node.core.command import CancelKey
-from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Rejected
 from tocsin_node.core.rules import checks, keyed
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
@@ -20,12 +20,16 @@ from tocsin_node.replica import Replica
 from tocsin_node.service import status
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history.runs import OpenArchive
+
+GetRun = Callable[[run_pb2.GetRunRequest, CallContext], Awaitable[run_pb2.Run]]
 
 
 class Keys(ServiceBase):
-    def __init__(self, replica: Replica, show_run: Callable[[Run], run_pb2.Run]) -> None:
+    def __init__(self, replica: Replica, get_run: GetRun, open_archive: OpenArchive) -> None:
         super().__init__(replica)
-        self._show_run = show_run
+        self._get_run = get_run
+        self._open_archive = open_archive
 
     async def GetByKey(  # noqa: N802
         self, request: job_pb2.GetByKeyRequest, context: CallContext
@@ -38,12 +42,16 @@ class Keys(ServiceBase):
         state = self._replica.state
         if state.job(name) is None:
             raise status.of_rejected(checks.no_job(name))
-        if (run := keyed.newest(state, name, key)) is None:
+        run, archive = state.keyed.newest(name, key), self._open_archive(context)
+        if not run and request.with_archived:
+            run = await archive.name_of_key(name, key)
+        if not run:
             message = f"job {name} has no run with this key, or its newest one is no longer kept"
-            raise RequestError("RUN_NOT_FOUND", message, detail={"job": name})
-        response = job_pb2.GetByKeyResponse(run=self._show_run(run))
-        response.run.payload = state.payload_of(run)
-        return response
+            raise archive.not_found("RUN_NOT_FOUND", message, job=name)
+        wanted = run_pb2.GetRunRequest(
+            name=run, with_payload=True, with_archived=request.with_archived
+        )
+        return job_pb2.GetByKeyResponse(run=await self._get_run(wanted, context))
 
     async def CancelByKey(  # noqa: N802
         self, request: job_pb2.CancelByKeyRequest, context: CallContext

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from tocsin.v1 import run_pb2
 from tocsin_node.core.model import Run
 from tocsin_node.core.rules.sharding import relay
 from tocsin_node.leader.zones import ZoneKeeper
@@ -15,9 +14,11 @@ from tocsin_node.service._pages import (
 )
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history.definitions import Definitions
+from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._handled import HandledWork
-from tocsin_node.service.jobs._keys import Keys
+from tocsin_node.service.jobs._keys import GetRun, Keys
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
@@ -40,7 +41,8 @@ class JobService:
         queue: CallQueue,
         stalls: Stalls,
         *,
-        show_run: Callable[[Run], run_pb2.Run],
+        get_run: GetRun,
+        open_archive: OpenArchive,
         proposer: Proposer | None = None,
         waits_for: Callable[[Run], str] = lambda run: "",
         may_plan_zones: Callable[[], bool] = lambda: True,
@@ -84,7 +86,11 @@ class JobService:
         self.StreamTriggers = triggers.StreamTriggers
         self.close = triggers.close
 
-        keys = Keys(replica, show_run)
+        definitions = Definitions(replica, open_archive)
+        self.ListJobChanges = definitions.ListJobChanges
+        self.ListJobsAsOf = definitions.ListJobsAsOf
+
+        keys = Keys(replica, get_run, open_archive)
         self.GetByKey = keys.GetByKey
         self.CancelByKey = keys.CancelByKey
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice, pairwise
+from operator import attrgetter
 from typing import NamedTuple
 
 from tocsin.v1 import overview_pb2 as pb
+from tocsin_node.archive.writing import duration_ms
 from tocsin_node.core.model import Job, Run, RunState
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
+from tocsin_node.service.history.runs import Row
 
 RUNS_MAX = 10_000
 GROUPS_MAX = 60
@@ -24,7 +27,12 @@ class _Sample(NamedTuple):
 
 
 def fill(
-    response: pb.GetDurationsResponse, state: State, job: Job, *, since_ms: int
+    response: pb.GetDurationsResponse,
+    state: State,
+    job: Job,
+    evicted: Sequence[Row] = (),
+    *,
+    since_ms: int,
 ) -> Iterator[None]:
     """Fills in a job's run durations, yielding after each run so that the caller can pause."""
     samples = []
@@ -34,12 +42,18 @@ def fill(
         if count == RUNS_MAX:
             response.truncated = True
             break
-        if (duration_ms := _duration_ms(run, end_ms)) is not None:
-            samples.append(_Sample(duration_ms, end_ms, run.name, run.state is RunState.FAILED))
+        if (took_ms := duration_ms(run.origin, run.stage)) is not None:
+            samples.append(_Sample(took_ms, end_ms, run.name, run.state is RunState.FAILED))
+        yield
+    for row in evicted:
+        samples.append(
+            _Sample(row.took_ms or 0, row.end_ms, row.name, row.state == RunState.FAILED)
+        )
         yield
     if not samples:
         return
-    samples.reverse()
+    response.truncated |= len(samples) > RUNS_MAX
+    samples = sorted(samples[::-1], key=attrgetter("end_ms"))[-RUNS_MAX:]
     groups = min(GROUPS_MAX, len(samples))
     for start, end in pairwise(at * len(samples) // groups for at in range(groups + 1)):
         _fill_group(response.groups.add(), samples[start:end])
@@ -62,16 +76,6 @@ def _newest_finished(state: State, job: Job) -> Iterator[Run]:
     runs = (filter(None, map(state.runs.get, names)) for names in lists)
     unchanged = ((run for run in each if 0 < run.end_index <= index) for each in runs)
     return merge(*unchanged, key=lambda run: -run.end_index)
-
-
-def _duration_ms(run: Run, end_ms: int) -> int | None:
-    stage = run.stage
-    if stage.state is RunState.CANCELLED or run.origin.only:
-        return None
-    if stage.family is not None:
-        return end_ms - stage.family.start_time_ms if stage.family.start_time_ms else None
-    last = stage.attempts[-1] if stage.attempts else None
-    return None if last is None else last.end_time_ms - last.start_time_ms
 
 
 def _fill_group(group: pb.GetDurationsResponse.Group, samples: Sequence[_Sample]) -> None:

@@ -73,8 +73,13 @@ def fill(
     *,
     now_ms: int,
     sees: Sees,
+    evicted: list[tuple[pb.GridCell, str]],
 ) -> Iterator[None]:
-    """Adds the columns and a row for each job in `members`, yielding so the caller can pause."""
+    """Adds the columns and a row for each job in `members`, yielding so the caller can pause.
+
+    Args:
+        evicted: receives each cell whose run is not in memory, with that run's probable name.
+    """
     for start_ms in bounds[:-1]:
         put_time(proto.column_time.add(), start_ms)
     put_time(proto.end_time, bounds[-1])
@@ -91,7 +96,7 @@ def fill(
         yield from states.mark_out_of_date(*span)
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
-            yield from _summarise(row.cells.add(), states, stretches, waiting)
+            yield from _summarise(row.cells.add(), states, stretches, waiting, evicted)
     yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
 
 
@@ -127,6 +132,7 @@ def _summarise(
     states: JobStates,
     stretches: Iterable[Stretch],
     waiting: list[tuple[pb.GridCell, TimeState]],
+    evicted: list[tuple[pb.GridCell, str]],
 ) -> Iterator[None]:
     """Fills in a cell, whose state is the worst state among its scheduled times.
 
@@ -154,5 +160,7 @@ def _summarise(
         put_time(cell.time, first.time_ms)
         if (run := states.stored_run(first)) is not None:
             cell.run, cell.unscheduled = run.name, run.origin.period is None
+        else:
+            evicted.append((cell, states.run_name(first)))
         cell.covering_run_count, cell.covered_count = len(covering), sum(covering.values())
     yield

@@ -29,6 +29,8 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history import summaries
+from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview import _durations, _graph, _grid, _job_grid, _timeline
@@ -48,10 +50,16 @@ PERIOD_MS_MAX = 3_660 * DAY_MS
 
 class OverviewService(ServiceBase):
     def __init__(
-        self, replica: Replica, slices: Slices, names: Callable[[], SortedNames], stalls: Stalls
+        self,
+        replica: Replica,
+        slices: Slices,
+        names: Callable[[], SortedNames],
+        stalls: Stalls,
+        open_archive: OpenArchive,
     ) -> None:
         super().__init__(replica)
         self._stalls = stalls
+        self._open_archive = open_archive
         self._slices = slices
         self._names = names
         self._scans = Scans(replica.clock)
@@ -191,9 +199,14 @@ class OverviewService(ServiceBase):
         else:
             steps = Graph(state, require_job(state, name), members).connect(sees, most)
         now_ms = self._replica.clock.now_ms()
-        rows = _job_grid.fill(grid, state, members, bounds, now_ms=now_ms, sees=sees)
+        evicted: list[tuple[pb.GridCell, str]] = []
+        rows = _job_grid.fill(
+            grid, state, members, bounds, now_ms=now_ms, sees=sees, evicted=evicted
+        )
         for _ in chain(steps, rows):
             await pace.pause_if_expired()
+        if request.with_archived:
+            await summaries.link_cells(self._open_archive(context), evicted)
         grid.truncated |= any(member.omitted for member in members.values())
         return response
 
@@ -206,6 +219,8 @@ class OverviewService(ServiceBase):
         await self._fresh(request.stale_ok, context)
         state, response = self._replica.state, pb.GetChildGridResponse()
         await self._slices.begin().run(_grid.fill(response, state, require_job(state, name)))
+        if request.with_archived:
+            await summaries.link_children(self._open_archive(context), response)
         return response
 
     async def GetDurations(  # noqa: N802
@@ -219,8 +234,15 @@ class OverviewService(ServiceBase):
             )
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
-        state, response = self._replica.state, pb.GetDurationsResponse()
-        steps = _durations.fill(response, state, require_job(state, name), since_ms=since_ms)
+        response, evicted = pb.GetDurationsResponse(), []
+        if request.with_archived and (archive := self._open_archive(context)).is_on:
+            most = _durations.RUNS_MAX + 1
+            evicted = await summaries.evicted_runs(archive, name, since_ms=since_ms, most=most)
+            response.reach.CopyFrom(archive.reach)
+        state = self._replica.state
+        steps = _durations.fill(
+            response, state, require_job(state, name), evicted, since_ms=since_ms
+        )
         await self._slices.begin().run(steps)
         return response
 

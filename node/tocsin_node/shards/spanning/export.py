@@ -25,10 +25,11 @@ from tocsin_node.service import _export
 from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.history import export as archived
 from tocsin_node.service.runs import RunService
 from tocsin_node.shards.spanning import tokens
 from tocsin_node.shards.spanning.feeds import read_settled
-from tocsin_node.shards.spanning.pages import changed, fitting, share
+from tocsin_node.shards.spanning.pages import changed, fitting, share, shortest_reach
 from tocsin_node.shards.spanning.span import Reply, Span
 
 Key = tuple[int, int, str]
@@ -55,7 +56,7 @@ class Notes(NamedTuple):
 
 
 async def merge(span: Span, request: ExportRunsRequest) -> Message:
-    parameters = "ExportRuns", request.parent, request.filter
+    parameters = archived.parameters(request)
     start = tokens.decode(request.cursor, Cursor, *parameters) if request.cursor else Cursor()
     if start is None:  # it is from before there were shards, or invalid
         converted = await span.ask({HOME: request})
@@ -94,6 +95,7 @@ async def merge(span: Span, request: ExportRunsRequest) -> Message:
         cursor=tokens.encode(Cursor(end, marks), *parameters),
         caught_up=caught_up_at is not None and caught_up_at <= end,
         gap=any(reply.response.gap for reply in replies.values()),
+        reach=shortest_reach(reply.response for reply in replies.values()),
     )
 
 
@@ -121,6 +123,19 @@ class ShardExport:
         self, request: ExportRunsRequest, context: CallContext, position: Any
     ) -> tuple[Message, Notes | Cursor]:
         parent, wanted, page = await self._runs.admit_export(request, context)
+        if request.with_archived:
+            if position is None:
+                return ExportRunsResponse(), Cursor(archived.decode(request))
+            archive, after = (
+                self._runs.open_archive(context),
+                msgspec.convert(position, Cursor).after,
+            )
+            found = await archived.read(archive, after, parent, wanted, page)
+            # The merger waits for every log to pass this time, so leave out the newest one.
+            end = found.scanned
+            if found.response.caught_up:
+                end = max([after, (end[0] - 1, 0, ""), *found.keys[-1:]])
+            return found.response, Notes(found.keys, end, Mark())
         pace = self._slices.begin()
         index = await self._order.update(pace)
         if position is None:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
-from tocsin.v1 import job_pb2, usage_pb2
+from tocsin.v1 import job_pb2, run_pb2, usage_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.service._pages import Page, Position, decode_token, encode_token, not_a_token
@@ -83,6 +83,8 @@ class Listing:
         merged: Any = parts.response_type(span.method)(**{self.rows: rows})
         if following := ready[len(rows) - 1] if len(rows) < len(ready) else end:
             merged.next_page_token = encode_token(following, *parameters)
+        if hasattr(merged, "reach") and (reach := shortest_reach(responses)) is not None:
+            merged.reach.CopyFrom(reach)
         if hasattr(merged, "scan_time"):
             set_scan_time(merged, responses)
         return merged  # type: ignore[no-any-return]
@@ -155,6 +157,18 @@ async def usage(span: Span, request: usage_pb2.ListUsageRequest) -> Message:
         following = ranked[len(rows) - 1][0], rows[-1].name, orders
         merged.next_page_token = tokens.encode(following, *parameters)
     return merged
+
+
+def shortest_reach(responses: Iterable[Any]) -> run_pb2.ArchiveReach | None:
+    """How much history all the responses cover. None if none of them used an archive."""
+    reaches = [each.reach for each in responses if each.HasField("reach")]
+    times = [each.since_time for each in reaches if each.HasField("since_time")]
+    if not reaches:
+        return None
+    return run_pb2.ArchiveReach(
+        since_time=max(times, key=lambda time: time.ToMilliseconds(), default=None),
+        problem=max(each.problem for each in reaches),
+    )
 
 
 def share(size: int, shard_count: int) -> int:

@@ -82,7 +82,11 @@ async def grid(view: View) -> Response:
 
 def _request(view: View, name: str) -> overview_pb2.GetJobGridRequest:
     request = overview_pb2.GetJobGridRequest(
-        name=name, period=view.query("by"), time_zone=str(view.zone), page_token=view.query("page")
+        name=name,
+        period=view.query("by"),
+        time_zone=str(view.zone),
+        page_token=view.query("page"),
+        with_archived=True,
     )
     if start := view.instant("from"):
         request.from_time.FromDatetime(start)

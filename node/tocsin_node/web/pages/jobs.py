@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from datetime import timedelta
 from typing import Any
@@ -15,7 +16,7 @@ from tocsin._specs.job_params import describe
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
-from tocsin_node.web.pages import failed, trigger
+from tocsin_node.web.pages import failed, history, trigger
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
@@ -57,21 +58,28 @@ async def search(view: View) -> Response:
 
 async def job(view: View) -> Response:
     name = view.name
-    history = overview_pb2.GetTimelineRequest(name=name, page_size=TIMELINE_SIZE)
+    times = overview_pb2.GetTimelineRequest(name=name, page_size=TIMELINE_SIZE)
     if before := view.instant("before"):
-        history.before_time.FromDatetime(before)
-    found = await view.get(job_pb2.GetJobRequest(name=name))
+        times.before_time.FromDatetime(before)
+    try:
+        found = await view.get(job_pb2.GetJobRequest(name=name))
+    except NotFound:
+        if (changes := await history.recent(view)) is None:
+            raise
+        return view.render("history", 404, changes=changes, is_deleted=True)
     # These are small, and a follower may not have a job that was just created.
     timeline, runs, filling, preview, explanations, grid = await asyncio.gather(
-        view.get(history),
-        view.get(run_pb2.ListRunsRequest(parent=name, page_size=RUNS_SHOWN)),
+        view.get(times),
+        view.get(run_pb2.ListRunsRequest(parent=name, page_size=RUNS_SHOWN, with_archived=True)),
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),
         _grid(view, found.job),
     )
-    durations, failure = await asyncio.gather(
-        _durations(view), failed.find(view, found.job, has_dependants=bool(found.dependants))
+    durations, changes, failure = await asyncio.gather(
+        _durations(view),
+        history.recent(view),
+        failed.find(view, found.job, has_dependants=bool(found.dependants)),
     )
     return view.render(
         "job",
@@ -80,6 +88,8 @@ async def job(view: View) -> Response:
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,
         runs=runs.runs,
+        run_list=runs,
+        changes=changes,
         backfill=filling.backfill,
         has_input=trigger.has_input(view, found.job),
         params=[describe(from_param(each)) for each in found.job.params],
@@ -129,13 +139,13 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
 async def _grid(view: View, job: job_pb2.Job) -> Any:
     if not job.HasField("parts") and not job.HasField("each_host"):
         return overview_pb2.GetChildGridResponse()
-    return await view.get(overview_pb2.GetChildGridRequest(name=job.name))
+    return await view.get(overview_pb2.GetChildGridRequest(name=job.name, with_archived=True))
 
 
 async def _durations(view: View) -> Any:
     if (choice := PERIODS.get(view.query("durations"))) is None:
         raise InvalidArgument(f"durations: expected one of {', '.join(filter(None, PERIODS))}")
-    request = overview_pb2.GetDurationsRequest(name=view.name)
+    request = overview_pb2.GetDurationsRequest(name=view.name, with_archived=True)
     if (period := choice[1]) is not None:
         request.period.FromTimedelta(period)
     try:
@@ -152,4 +162,10 @@ async def _explain(view: View) -> Any:
         return []
     request = job_pb2.ExplainOccurrenceRequest(name=view.name)
     request.time.FromDatetime(time)
-    return (await view.get(request)).explanations
+    explanations = (await view.get(request)).explanations
+    for each in explanations:
+        if each.run and each.run_evicted:
+            with contextlib.suppress(NotFound):
+                await view.get(run_pb2.GetRunRequest(name=each.run, with_archived=True))
+                each.run_evicted = False  # so that the page links to it
+    return explanations

@@ -40,6 +40,7 @@ async def _find(view: View, terms: list[str]) -> object:
             filter=" ".join([*terms, *more]),
             page_size=PAGE_SIZE,
             page_token=view.query("page"),
+            with_archived=True,
         )
         return await view.scan(request)
 
@@ -53,7 +54,8 @@ async def _find(view: View, terms: list[str]) -> object:
 
 
 async def run(view: View) -> Response:
-    found = (await view.get(run_pb2.GetRunRequest(name=view.name, with_payload=True))).run
+    request = run_pb2.GetRunRequest(name=view.name, with_payload=True, with_archived=True)
+    found = (await view.get(request)).run
     try:
         about = await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))
         job, has_dependants = about.job, bool(about.dependants)
@@ -85,6 +87,7 @@ async def _children(view: View, parent: run_pb2.Run) -> list[run_pb2.Run]:
             parent=parent.name.rpartition("/")[0],
             filter=f"parent={parent.name} {terms}",
             page_size=CHILDREN_SHOWN,
+            with_archived=True,
         )
         found |= {child.name: child for child in (await view.get(request)).runs}
     return list(found.values())[:CHILDREN_SHOWN]

@@ -1,0 +1,1 @@
+"""Answers requests from the archive. Nothing here affects what runs."""

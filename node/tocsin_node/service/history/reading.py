@@ -1,0 +1,133 @@
+"""One request's use of the archive: its time limit, and what the answer may lack.
+
+SQL text is built only from constants. Everything that a caller sends is a bound parameter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
+
+from tocsin.v1 import run_pb2
+from tocsin_node.admission import RequestError
+from tocsin_node.archive.archive import Archive
+from tocsin_node.archive.records import Coverage, Rows, TimedOut, Unavailable
+from tocsin_node.core.model import SECOND_MS, namespace_of
+from tocsin_node.core.store.state import State
+from tocsin_node.replica import Replica
+from tocsin_node.service._convert import put_time
+from tocsin_node.service._pages import Slices
+from tocsin_node.service.access.caller import Role
+from tocsin_node.service.context import CallContext
+
+WITHIN_S = 2.0  # for all the queries of a request that memory can partly answer
+REQUIRED_WITHIN_S = 5.0  # for those of a request that only the archive can answer
+GRACE_S = 0.2  # for a query to report that it reached its time limit
+
+
+class Reading:
+    """Create one after the read barrier.
+
+    Attributes:
+        reach: how much history the answer covers, as far as is known yet.
+    """
+
+    def __init__(
+        self, replica: Replica, archive: Archive, slices: Slices, context: CallContext
+    ) -> None:
+        self._replica = replica
+        self._archive = archive
+        self._context = context
+        self._start_ms = replica.clock.elapsed_ms()
+        self._allowed_s = context.timeout_s() / 2  # leaves time to answer without the archive
+        self._within_s = WITHIN_S
+        self.is_on = archive.is_on
+        self.pace = slices.begin()
+        self.reach = run_pb2.ArchiveReach()
+
+    @property
+    def state(self) -> State:
+        return self._replica.state
+
+    @contextmanager
+    def optional(self) -> Iterator[None]:
+        """Ends the block if the archive fails, and records why in `reach`."""
+        try:
+            yield
+        except (TimedOut, TimeoutError):
+            self.reach.problem = "the archive could not be searched within the time limit"
+        except Unavailable:  # Its message can name files, which only operators should see.
+            self.reach.problem = "the archive is unavailable; tocsin doctor shows why"
+
+    @contextmanager
+    def required(self) -> Iterator[None]:
+        """Raises RequestError if the archive is off, or fails in the block."""
+        if not self.is_on:
+            raise RequestError(
+                "ARCHIVE_OFF",
+                "the archive is off; it needs archive.enabled in the cluster file, and release "
+                "0.5.0 or later on every node",
+            )
+        self._within_s = REQUIRED_WITHIN_S
+        with self.optional():
+            yield
+            return
+        raise RequestError("ARCHIVE_UNAVAILABLE", self.reach.problem)
+
+    async def flush(self) -> bool:
+        """Waits briefly for the applied entries to be written. Returns whether they are."""
+        if not (is_written := await self._archive.flush(self._left_s() / 2)):
+            self.reach.problem = "the archive has not caught up with the newest changes"
+        return is_written
+
+    async def coverage(self, namespace: str, *, of_runs: bool = True) -> Coverage:
+        """Fills in `reach` for a namespace, or for all. Call `flush` first."""
+        async with asyncio.timeout(self._left_s() + GRACE_S):
+            found = await self._archive.coverage(namespace)
+        since_ms = found.runs_since_ms if of_runs else found.definitions_since_ms
+        put_time(self.reach.since_time, max(since_ms, self.owned_since_ms(namespace)) or None)
+        if gaps := [gap for gap in found.gaps if gap[1] >= since_ms]:
+            self.reach.problem = gaps_text(gaps)
+        return found
+
+    async def query(self, sql: str, values: Sequence[object]) -> Rows:
+        left_s = self._left_s()
+        async with asyncio.timeout(left_s + GRACE_S):
+            return await self._archive.query(sql, list(values), left_s)
+
+    def not_found(self, reason: str, message: str, **detail: str) -> RequestError:
+        if self.reach.problem:
+            message += f" (it may have existed: {self.reach.problem})"
+            detail["archive"] = "incomplete"
+        return RequestError(reason, message, detail=detail)
+
+    def is_live(self, job: str, uid: int) -> bool:
+        """Whether this shard has the job, and not just a later one of the same name."""
+        return (found := self.state.job(job)) is not None and found.uid == uid
+
+    def owned_since_ms(self, name: str) -> int:
+        """History up to this time belongs to an earlier owner of the namespace. 0 for an admin."""
+        if self._context.caller.has(Role.ADMIN):
+            return 0
+        return self.state.access.offboarded_ms(namespace_of(name))
+
+    def is_before_restore(self, time_ms: int) -> bool:
+        return self.state.restored is not None and time_ms < self.state.restored.time_ms
+
+    def _left_s(self) -> float:
+        used_s = (self._replica.clock.elapsed_ms() - self._start_ms) / SECOND_MS
+        if (left_s := min(self._within_s, self._allowed_s) - used_s) <= 0:
+            raise TimedOut("the request has used its time")
+        return left_s
+
+
+def gaps_text(gaps: Sequence[tuple[int, int]]) -> str:
+    first_ms, last_ms = min(gap[0] for gap in gaps), max(gap[1] for gap in gaps)
+    return f"the archive lacks some history between {time_text(first_ms)} and {time_text(last_ms)}"
+
+
+def time_text(time_ms: int) -> str:
+    time = datetime.fromtimestamp(time_ms / SECOND_MS, UTC)
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")

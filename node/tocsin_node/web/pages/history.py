@@ -1,0 +1,39 @@
+"""The changes to a job's definition."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from starlette.responses import Response
+
+from tocsin._convert.job import from_job_change
+from tocsin._specs.job_diff import history_lines
+from tocsin.errors import ApiError
+from tocsin.v1 import job_pb2
+from tocsin_node.web.pages.view import View
+
+PAGE_SIZE = 25
+RECENT_SIZE = 3
+
+
+class Changes(NamedTuple):
+    response: Any
+    diffs: list[list[str]]  # the lines of each change
+
+
+async def history(view: View) -> Response:
+    return view.render("history", changes=await _read(view, PAGE_SIZE, view.query("page")))
+
+
+async def recent(view: View) -> Changes | None:
+    """The newest changes, or None. A job's page must not depend on the archive."""
+    try:
+        return await _read(view, RECENT_SIZE, "")
+    except ApiError:
+        return None
+
+
+async def _read(view: View, size: int, token: str) -> Changes:
+    request = job_pb2.ListJobChangesRequest(name=view.name, page_size=size, page_token=token)
+    found = await view.get(request)
+    return Changes(found, [history_lines(from_job_change(each)) for each in found.changes])
