@@ -26,6 +26,12 @@ nodes:
 # this file. A node that loses its directory must rejoin: see docs/operations/recovery.md.
 data_dir: ./data
 
+# Each node keeps ended runs and past definitions in data_dir/<id>.archive, beyond the limits below.
+archive:
+  enabled: true             # the default is false
+  retention: 90d
+  size: 20GiB
+
 # All values below are the defaults.
 raft:
   # The profile sets how quickly a failed leader is replaced. lan uses the two timings shown;

@@ -107,6 +107,27 @@ class ExpiringToken:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ArchiveStatus:
+    """The state of one node's archive of runs and definitions.
+
+    Attributes:
+        enabled: Its `archive.enabled`.
+        size_bytes: The space that its records take.
+        max_size_bytes: Its `archive.size`.
+        reach: How far back it holds the runs of every namespace.
+        lag: How long the oldest unwritten log entry has waited.
+        gap_count: The periods from which it may lack records.
+    """
+
+    enabled: bool = False
+    size_bytes: int = 0
+    max_size_bytes: int = 0
+    reach: timedelta = timedelta()
+    lag: timedelta = timedelta()
+    gap_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeDiagnostics:
     """The result of `Client.node_diagnostics`.
 
@@ -128,6 +149,7 @@ class NodeDiagnostics:
         records_backups: Whether backups are recorded, which needs log format 8.
         backup_age: The time since the newest recorded backup. None if there is none.
         held_schema: Its `TOCSIN_HOLD_SCHEMA`, or 0 if that is not set.
+        archive: None until the cluster uses a log format that allows an archive.
     """
 
     node_id: str
@@ -147,3 +169,4 @@ class NodeDiagnostics:
     records_backups: bool = False
     backup_age: timedelta | None = None
     held_schema: int = 0
+    archive: ArchiveStatus | None = None

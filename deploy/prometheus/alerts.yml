@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "The cluster has a {{ $labels.kind }} alarm"
           description: tocsin cluster status describes it.
+      - alert: TocsinArchiveBehind
+        expr: tocsin_archive_lag_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} is more than five minutes behind"
+          description: Runs are not delayed, but history may be incomplete. Run tocsin doctor.
       - alert: TocsinFrequentElections
         expr: max by (job, shard) (increase(tocsin_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}

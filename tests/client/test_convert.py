@@ -16,6 +16,7 @@ MESSAGES = _json.MESSAGES | {
     access.Binding: access_pb2.Binding,
     access.Issuer: access_pb2.Issuer,
     calendar.CalendarApplied: calendar_pb2.UpdateCalendarResponse,
+    diagnostics.ArchiveStatus: cluster_pb2.ArchiveStatus,
     diagnostics.DiskProbe: cluster_pb2.DiskProbe,
     diagnostics.NodeDiagnostics: cluster_pb2.GetDiagnosticsResponse,
     diagnostics.StallGroup: job_pb2.ListStallsResponse.Group,

@@ -21,3 +21,9 @@ def test_a_moved_cluster_keeps_its_limits(tmp_path, more, kept):
     source.write_text(config_text(1, more=more))
     moved = provision.init(tmp_path / "prod", ["n1=a.example"], source=source)
     assert history(moved) == (kept, 1_000_000)
+    assert not moved.archive.enabled
+
+
+def test_new_files_turn_the_archive_on(tmp_path):
+    assert provision.init(tmp_path / "prod", ["n1=a.example"]).archive.enabled
+    assert provision.local_node(tmp_path / "cluster.yaml", "n1").archive.enabled

@@ -12,7 +12,15 @@ from typing import Any, TypeVar
 from tocsin_node.archive import feed, reading, removing, spans, writing
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.processes import Inline, Pool, Runner
-from tocsin_node.archive.records import BATCH_BYTES, Batch, Contents, Coverage, Rows, Unavailable
+from tocsin_node.archive.records import (
+    BATCH_BYTES,
+    Batch,
+    Contents,
+    Coverage,
+    Rows,
+    Status,
+    Unavailable,
+)
 from tocsin_node.core import schemas
 from tocsin_node.core.sharding import HOME
 from tocsin_node.replica import Replica
@@ -70,6 +78,14 @@ class Archive:
         """How long the oldest unwritten entry has waited."""
         entries = self._feed.entries
         return self._replica.clock.elapsed_ms() - entries[0].elapsed_ms if entries else 0
+
+    def status(self) -> Status:
+        if not self.is_on:
+            return Status()
+        since_ms, _, gaps = self.known_coverage()
+        now_ms = self._replica.clock.now_ms()
+        reach_ms = now_ms - max(since_ms, self.contents.oldest_ms or now_ms)
+        return Status(True, self.contents.size_bytes, max(0, reach_ms), self.lag_ms, len(gaps))
 
     def start(self, database: Database | None = None) -> None:
         """Begins to write. A node on virtual time passes a database, and gets no processes."""
@@ -207,7 +223,7 @@ class Archive:
             yield f"{subject} cannot be written: {self._problem}"
         elif min(self.lag_ms, idle_ms) > STALLED_MS:
             yield f"{subject} cannot be written: its process or disk does not respond"
-        elif self._feed.size_bytes >= feed.BUFFER_BYTES - BATCH_BYTES:
+        elif self._feed.has_overflowed:
             yield f"{subject} cannot keep up; it needs more CPU or a faster disk"
         if path := self.contents.set_aside:
             yield (

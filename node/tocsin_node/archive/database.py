@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
+import msgspec
+
 from tocsin_node.archive.records import TimedOut, Unavailable
 
 FORMAT = 1
@@ -111,7 +113,7 @@ class Database:
                     self.set_aside()
                 raise Unavailable("its file is damaged") from None
             raise Unavailable(str(error)) from None
-        except OSError as error:
+        except (OSError, msgspec.DecodeError) as error:
             raise Unavailable(str(error)) from None
 
     @contextlib.contextmanager

@@ -21,7 +21,7 @@ from tocsin_node.core.store.state import Edit, State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
 
-BUFFER_BYTES = 128 * 1024**2  # entries that do not fit leave a gap
+BUFFER_BYTES = 128 * 1024**2  # a full buffer takes nothing until it is empty, which leaves one gap
 RECORD_BYTES = 400  # the estimate for an entry, run, attempt or job, without its users' data
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -40,6 +40,7 @@ class Feed:
     def __init__(self, replica: Replica) -> None:
         self.entries: deque[Entry] = deque()
         self.size_bytes = 0
+        self.has_overflowed = False
         self.arrived = asyncio.Event()
         self.newest: Span | None = None  # of the last applied entry, even if that did not fit
         self._replica = replica
@@ -59,15 +60,16 @@ class Feed:
             start = 0, state.time_ms if state.jobs or state.restored else 0
         span = Span(shard, state.incarnation, start[0], state.index, start[1], state.time_ms)
         self.newest = span
-        if self.size_bytes < BUFFER_BYTES:
+        self.has_overflowed |= self.size_bytes >= BUFFER_BYTES
+        if not self.has_overflowed:
             self._append(span, *(((), ()) if changes.is_resync else (state.ended, state.edits)))
 
     def remove(self, count: int) -> None:
         """Forgets the oldest entries, which have been written."""
         for _ in range(count):
-            last = self.entries.popleft()
-            self.size_bytes -= last.size_bytes
-        if self.newest is not None and last.span.to_index != self.newest.to_index:
+            self.size_bytes -= self.entries.popleft().size_bytes
+        if self.has_overflowed and not self.entries:
+            self.has_overflowed = False
             self.mark_position()
 
     def mark_position(self) -> None:

@@ -62,7 +62,8 @@ def held_spans(database: Database) -> list[Span]:
 
 def contents(database: Database) -> Contents:
     file = database.size_bytes(), database.file_id(), database.unused_file()
-    return Contents(held_spans(database), _floors(database), *file)
+    oldest_ms = database.value("SELECT min(end_ms) FROM runs") or 0
+    return Contents(held_spans(database), _floors(database), *file, oldest_ms)
 
 
 def _floors(database: Database) -> list[Floor]:

@@ -35,6 +35,16 @@ class Coverage(NamedTuple):
     gaps: list[tuple[int, int]]
 
 
+class Status(NamedTuple):
+    """What operators see of an archive."""
+
+    is_on: bool = False
+    size_bytes: int = 0
+    reach_ms: int = 0  # how far back every namespace's runs go
+    lag_ms: int = 0
+    gap_count: int = 0
+
+
 class Span(Record, frozen=True):
     """The entries of one log after `from_index`, up to and including `to_index`."""
 
@@ -95,6 +105,7 @@ class Contents(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int = 0
     file: str = ""  # a random id, which changes when the file is replaced
     set_aside: str = ""  # the path of a file that is no longer used
+    oldest_ms: int = 0  # when the oldest run ended
 
 
 class Cursor(Record, frozen=True):

@@ -59,6 +59,11 @@ def _expire(sql: sqlite3.Connection, oldest_ms: int) -> bool:
                 raise_floor(sql, Floor(each, "", oldest_ms))
             sql.execute("DELETE FROM gone WHERE is_swept = 1 AND time_ms <= ?", (oldest_ms,))
             sql.execute("DELETE FROM usage WHERE bytes = 0 AND floor_ms < ?", (oldest_ms,))
+            sql.execute(
+                "DELETE FROM spans WHERE to_ms <= ? "
+                "AND rowid NOT IN (SELECT max(rowid) FROM spans GROUP BY shard)",
+                (oldest_ms,),
+            )
             return True
     return False
 

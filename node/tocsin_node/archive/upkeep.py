@@ -68,8 +68,7 @@ class Upkeep:
     async def _trim(self) -> None:
         archive, limits = self._archive, self._replica.config.archive
         await archive.refresh()
-        oldest_ms = self._replica.clock.now_ms() - limits.retention_ms
-        while await archive.change(removing.trim, oldest_ms, limits.size_bytes):
+        while await archive.change(removing.trim, self._oldest_ms(), limits.size_bytes):
             pass
         marks, done = self._replica.state.access.offboarded, self._offboarded
         if marks != done and await archive.flush(PAUSE_S):
@@ -97,6 +96,12 @@ class Upkeep:
         if now_ms >= self._compare_ms and await self._archive.flush(PAUSE_S):
             await self._end_missing_jobs()
             self._compare_ms, self._offboarded = now_ms + COMPARE_EVERY_MS, {}
+
+    def _oldest_ms(self) -> int:
+        """The age limit. Without a leader it stands still, since this host's clock may be wrong."""
+        replica = self._replica
+        now_ms = replica.clock.now_ms() if replica.engine.leader_id else replica.state.time_ms
+        return now_ms - replica.config.archive.retention_ms
 
     def _newest(self, contents: Contents) -> Span | None:
         own = self._shard, self._replica.state.incarnation
@@ -138,6 +143,8 @@ class Upkeep:
             for part in spans.lacking(span, own.spans):
                 if part.log == newest.log and part.from_index >= newest.to_index:
                     continue  # The feed will bring these entries.
+                if part.to_ms <= self._oldest_ms():
+                    continue
                 from_ms = part.from_ms
                 if part.from_index == span.from_index:  # also take what the peer imported
                     from_ms = spans.previous_end_ms(span, theirs.spans)

@@ -24,6 +24,7 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
+from tocsin_node.archive.records import Status
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.sharding import ShardState
@@ -72,6 +73,7 @@ class Metrics:
         self._replica = replica
         self._address = address
         self._load = load
+        self.archive_status: Callable[[], Status] = Status
         self._server: MetricsServer | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._leader_series: list[LeaderSeries] = []
@@ -164,6 +166,10 @@ class Metrics:
         self._shards = Gauge(
             "tocsin_shard_active", "1 for each active shard (home only).", ["id"], registry=registry
         )
+        self._archive_size = gauge("archive_bytes", "Size of the archive; 0 if it is off.")
+        self._archive_reach = gauge("archive_reach_seconds", "How far back the archive's runs go.")
+        self._archive_lag = gauge("archive_lag_seconds", "Wait of the oldest unarchived log entry.")
+        self._archive_gaps = gauge("archive_gaps", "Periods that the archive may lack.")
         self._workers = gauge("workers", "Connected workers (leader only).")
         self._slots = Gauge(
             "tocsin_slots", "Worker slots (leader only).", ["state"], registry=registry
@@ -348,6 +354,11 @@ class Metrics:
             self._alarms.labels(kind).set(len(alarms))
         for shard in () if state.sharding.shard_id else state.sharding.shards.values():
             self._shards.labels(shard.id).set(shard.state is ShardState.ACTIVE)
+        archive = self.archive_status()
+        self._archive_size.set(archive.size_bytes)
+        self._archive_reach.set(archive.reach_ms / 1_000)
+        self._archive_lag.set(archive.lag_ms / 1_000)
+        self._archive_gaps.set(archive.gap_count)
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)
         self._slots.labels("busy").set(load.busy)

@@ -40,6 +40,8 @@ PORT_STEP = 100  # between nodes that share a host
 # Written into new cluster files. The defaults are smaller per job, but too large in total for a
 # node with 2 GB once jobs may keep this many: a finished run takes up to about 1.5 KB.
 NEW_LIMITS = {"runs_per_job": 1_000, "finished_runs": 250_000}
+# The archive is off by default, because an existing cluster may rely on its limits to erase data.
+NEW_SETTINGS: dict[str, Any] = {"limits": NEW_LIMITS, "archive": {"enabled": True}}
 
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):[0-9]{1,9}")
 
@@ -75,7 +77,7 @@ def init(
     if source is not None:
         document |= _kept_settings(source, [node["id"] for node in document["nodes"]])
     else:
-        document["limits"] = NEW_LIMITS
+        document |= NEW_SETTINGS
         now = datetime.fromtimestamp(HostClock().wall_ms() // 1000, UTC)
         deadline = now + timedelta(days=FOUNDING_DAYS)
         document["raft"] = {"found_before": f"{deadline:%Y-%m-%dT%H:%M:%SZ}"}
@@ -221,7 +223,7 @@ def local_node(path: Path, node_id: str) -> Config:
         listeners = zip(("raft", "api", "web"), free_ports(3), strict=True)
         node = {"id": node_id, **{name: f"127.0.0.1:{port}" for name, port in listeners}}
         document = {"version": 1, "cluster_id": "dev", "data_dir": "data", "nodes": [node]}
-        document["limits"] = NEW_LIMITS
+        document |= NEW_SETTINGS
         path.with_name(ADMIN_FILE).unlink(missing_ok=True)
         write_private(path, yaml.safe_dump(document, sort_keys=False).encode())
     if not path.with_name(ADMIN_FILE).exists():

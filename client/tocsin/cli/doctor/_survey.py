@@ -18,7 +18,7 @@ from tocsin.cli._bridge import check_host, checked_config, data_problems
 from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
-from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor import _archive, _checks
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.diagnostics import NodeDiagnostics, StateDigest
 from tocsin.errors import ApiError, NotAllowed
@@ -55,6 +55,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     file, leader = configured.credentials, health.leader
     yield from _checks.trust(reports, file.current().ca if file else None)
     yield from _checks.admins(reports)
+    yield from _archive.archives(reports)
     yield from _checks.quorum(health)
     # Only a leader raises the log format, so without one an old format means nothing.
     yield from _checks.versions(health.answers, reports if leader else ())

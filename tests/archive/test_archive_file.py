@@ -1,0 +1,238 @@
+"""What the archive's file keeps and removes, given the records of a real state machine."""
+
+import contextlib
+import itertools
+
+import pytest
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from tests.support.bounds import lowered
+from tests.support.machine import NAME, Machine
+from tocsin_node.archive import reading, removing, spans, writing
+from tocsin_node.archive.database import FORMAT, Database
+from tocsin_node.archive.records import (
+    Batch,
+    Cursor,
+    Definition,
+    RunGroup,
+    Source,
+    Span,
+    TimedOut,
+    Unavailable,
+    decode_run,
+)
+from tocsin_node.core import command as c
+from tocsin_node.core import snapshot
+from tocsin_node.core.access import NamespacePolicy
+from tocsin_node.core.model import AttemptOutcome
+
+FED, IMPORTED = Source(), Source(is_imported=True)
+NO_LIMIT = 2**40
+
+
+@pytest.fixture
+def m():
+    machine = Machine()
+    machine.done(c.UseSchema(8))
+    return machine
+
+
+@pytest.fixture
+def file(tmp_path):
+    with contextlib.closing(Database(tmp_path / "archive")) as database:
+        yield database
+
+
+def of_runs(runs, source=FED):
+    return Batch(runs=[RunGroup(source, list(map(encode, runs)))])
+
+
+def last_entry(m):
+    batch, jobs = of_runs(m.state.ended), [job for each in m.state.edits for job in each.jobs]
+    batch.definitions = [Definition(FED, encode(job), job.update_time_ms) for job in jobs]
+    batch.spans = [Span(0, "a", 0, m.state.index, 0, m.now_ms)]
+    m.now_ms += 1_000
+    return batch
+
+
+def create(m, job=NAME):
+    m.create(job, every_s=0)
+    return last_entry(m)
+
+
+def succeed(m, job=NAME, result=b"sent"):
+    name = m.trigger(job).name
+    m.done(c.Complete(name, m.grant(name), AttemptOutcome.SUCCEEDED, result=result))
+    return last_entry(m)
+
+
+def delete(m, job=NAME):
+    m.done(c.DeleteJob(m.request(), job, 0, False))
+    return last_entry(m)
+
+
+def write(file, *batches, oldest_ms=0, size_bytes=NO_LIMIT):
+    for batch in batches:
+        file.run(writing.write, batch)
+    while file.run(removing.trim, oldest_ms, size_bytes):
+        pass
+
+
+def rows(file, query):
+    return file.run(reading.query, query, (), 60).rows
+
+
+def runs(file):
+    return [decode_run(each) for (each,) in rows(file, "SELECT record FROM runs ORDER BY end_ms")]
+
+
+def coverage(file, m, namespace):
+    return spans.coverage(file.run(reading.contents), m.state, namespace, skew_ms=0)
+
+
+def in_every_order(*batches):
+    for order in itertools.permutations(batches):
+        with contextlib.closing(Database()) as file:
+            for batch in (*order, order[0]):
+                write(file, batch)
+            yield file
+
+
+def test_a_run_is_fed_although_its_entry_evicts_it(m):
+    m.limits(runs_per_job=1)
+    create(m)
+    names = tuple(m.trigger().name for _ in range(3))
+    m.done(c.CancelRuns(m.request(), names, ""))
+    assert len(m.state.runs) == 1
+    assert tuple(run.name for run in m.state.ended) == names
+
+
+def test_the_last_end_wins_and_a_run_from_memory_never_replaces_a_whole_one(m):
+    create(m)
+    name = m.trigger().name
+    failed = m.fail(name, m.grant(name), retryable=False)
+    m.done(c.RetryRuns(m.request(), (name,)))
+    whole = m.done(c.Complete(name, m.grant(name), AttemptOutcome.SUCCEEDED, result=b"sent"))
+    erased = of_runs([replace(whole, result=b"")], IMPORTED)
+    for file in in_every_order(of_runs([failed]), of_runs([whole]), erased):
+        assert runs(file) == [whole]
+
+
+def test_a_run_that_ends_again_after_a_restore_keeps_both_ends(m):
+    create(m)
+    before = succeed(m)
+    (first,) = m.state.ended
+    again = replace(first, stage=replace(first.stage, end_index=10**9, end_time_ms=m.now_ms + 1))
+    after = of_runs([again], Source(restore_ms=m.now_ms))
+    for file in in_every_order(before, after):
+        assert runs(file) == [first, again]
+
+
+def test_a_deleted_jobs_runs_do_not_return_and_its_definitions_stay(m):
+    batches = create(m), succeed(m), delete(m), create(m), succeed(m, result=b"new")
+    for file in in_every_order(*batches):
+        assert [run.result for run in runs(file)] == [b"new"]
+        lasted = "SELECT is_deleted, replaced_ms - time_ms FROM definitions ORDER BY version"
+        assert rows(file, lasted) == [(0, 2_000), (1, 0), (0, None)]
+
+
+def test_age_removes_runs_and_replaced_definitions_only(m, file):
+    write(file, create(m), succeed(m), create(m, "a/gone"), delete(m, "a/gone"))
+    oldest_ms = m.now_ms - 1
+    write(file, succeed(m, result=b"new"), oldest_ms=oldest_ms)
+    assert [run.result for run in runs(file)] == [b"new"]
+    assert rows(file, "SELECT job FROM definitions") == [(NAME,)]
+    assert coverage(file, m, "a") == (oldest_ms + 1, oldest_ms + 1, [])
+
+
+def test_the_largest_namespace_loses_its_oldest_runs_and_a_peer_learns_that(m, file):
+    write(file, create(m, "small/j"), succeed(m, "small/j"), create(m, "big/j"))
+    write(file, *(succeed(m, "big/j", bytes(16_000)) for _ in range(100)), size_bytes=2**20)
+    small, *big = runs(file)
+    assert 0.9 * 2**20 < file.size_bytes() <= 2**20
+    assert (small.job, big[-1]) == ("small/j", m.state.ended[0])
+
+    with contextlib.closing(Database()) as peer:
+        cursor = Cursor(0, 0, m.now_ms, file=file.file_id())
+        while cursor is not None:
+            page = file.run(reading.page, cursor)
+            write(peer, page.batch)
+            cursor = page.following
+        write(peer, Batch(spans=reading.held_spans(file)))
+        assert runs(peer) == runs(file)
+        for each in file, peer:
+            assert coverage(each, m, "small").runs_since_ms == 0
+            assert coverage(each, m, "big").runs_since_ms == big[0].end_time_ms - 999
+
+
+def test_offboarding_removes_only_that_teams_deleted_jobs(m, file):
+    for job in "a/gone", "a-b/gone", "a0/gone":
+        write(file, create(m, job), delete(m, job))
+    write(file, create(m, "a/kept"))
+    mark_ms = m.now_ms - 1
+    write(file, create(m, "a/gone"), create(m, "a/later"), delete(m, "a/later"))
+    file.run(removing.offboard, "a", mark_ms)
+    left = dict(rows(file, "SELECT job, count(*) FROM definitions GROUP BY job"))
+    assert left == {"a-b/gone": 2, "a0/gone": 2, "a/kept": 1, "a/gone": 1, "a/later": 2}
+
+
+def set_policy(m, name, *queues, **options):
+    m.now_ms += 1
+    m.done(c.ApplyAccess(m.request(), namespaces=(NamespacePolicy(name, queues),), **options))
+    return m.now_ms
+
+
+@pytest.mark.parametrize("schema", [7, 8])
+def test_an_emptied_or_pruned_policy_leaves_a_mark(schema):
+    m = Machine()
+    m.done(c.UseSchema(schema))
+    for team in "abc":
+        set_policy(m, team, "q")
+    emptied_ms = set_policy(m, "a")
+    set_policy(m, "a", "new")
+    kept = NamespacePolicy("a", ("new",)), NamespacePolicy("c", ("other",))
+    m.done(c.ApplyAccess(m.request(), namespaces=kept, prune=True))
+    access = snapshot.restore(snapshot.snapshot(m.state)).access
+    expected = [emptied_ms, m.now_ms, 0] if schema == 8 else [0, 0, 0]
+    assert list(map(access.offboarded_ms, "abc")) == expected
+
+
+def test_a_forgotten_mark_still_hides(m):
+    with lowered({"rules.access.RECORDS_MAX": 3}):
+        times = [set_policy(m, f"t{n}", "q", prune=True) for n in range(10)]
+    assert len(m.state.access.offboarded) <= 4
+    assert all(m.state.access.offboarded_ms(f"t{n}") >= times[n + 1] for n in range(9))
+
+
+def test_a_query_cannot_write_and_is_limited_in_time_and_size(m, file):
+    write(file, create(m))
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT {} FROM n"
+    with pytest.raises(Unavailable, match="readonly"):
+        rows(file, "DELETE FROM definitions")
+    with pytest.raises(TimedOut):
+        file.run(reading.query, endless.format("max(i)"), (), 0.01)
+    assert file.run(reading.query, endless.format("zeroblob(100000)"), (), 60).is_cut
+    write(file, succeed(m))
+    assert len(runs(file)) == 1
+
+
+def test_another_clusters_file_is_set_aside_for_every_process(m, file, tmp_path):
+    write(file, create(m), succeed(m))
+    first = file.file_id()
+    with contextlib.closing(Database(tmp_path / "archive")) as other:
+        other.run(removing.leave_other_cluster, "a")
+        assert len(runs(file)) == 1
+        other.run(removing.leave_other_cluster, "b")
+    assert runs(file) == []
+    assert file.unused_file() == str(tmp_path / "archive/archive-1.db")
+    with pytest.raises(Unavailable, match="replaced"):
+        file.run(writing.write, succeed(m), 0, first)
+
+
+def test_a_newer_format_is_left_alone(file, tmp_path):
+    file.sql.execute(f"PRAGMA user_version = {FORMAT + 1}")
+    file.close()
+    with pytest.raises(Unavailable, match="a newer release"):
+        runs(file)
+    assert [path.name for path in (tmp_path / "archive").iterdir()] == ["archive-1.db"]

@@ -1,0 +1,17 @@
+"""Each node's archive, after random histories; see archived.py."""
+
+import pytest
+
+from tests.product_sim import archived
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_archives_are_whole_after_kills_snapshots_lost_files_and_moves(seed):
+    assert archived.play_sharded(seed)["definitions"]
+
+
+@pytest.mark.parametrize("history", [0, 1], ids=["90 days", "everything"])
+def test_archives_report_what_they_lack_after_a_year_with_restores(history):
+    assert archived.play_long(history)["runs"]
