@@ -11,6 +11,7 @@ import errno
 import socket
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -26,6 +27,7 @@ from tocsin_node.api.relay import Relay
 from tocsin_node.clock import Clock, ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.group import RaftGroup
+from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.monitoring.metrics_http import Protection
 from tocsin_node.raft.engine import (
@@ -37,6 +39,7 @@ from tocsin_node.raft.engine import (
 from tocsin_node.replica import Replica
 from tocsin_node.runtime import open_files
 from tocsin_node.runtime.listening import ALL_INTERFACES
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.reloading import NodeCertificates, Reloaded, RootAdmins
@@ -175,6 +178,8 @@ class Server:
             raise
         self.group.leadership.start()
         self.guard.start()
+        recording = partial(self.shards.activity.run, self.guard.take_used)
+        self._polling.append(keep_running(recording, "recording the use of tokens"))
         self.archives.start()
         self._poll("certificate", certificates)
         if self.config.auth is not None:
@@ -207,6 +212,7 @@ class Server:
         self._services.cluster.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
         self._services.cluster.shards = self.shards.lifecycle.members
+        self._services.cluster.record_backup = self.shards.activity.backup
         self._services.queues.sharing = self.shards.queues
         self._services.jobs.writes.claim_queues = self.shards.queues.claim
         self._services.access.prepare_grant = self.shards.fences.prepare_grant
@@ -214,6 +220,8 @@ class Server:
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
+            series = partial(expiry.series, self.group.replica)
+            self.metrics.export_while_leading(series, every_s=expiry.EXPORT_S)
         by_name = register_services(self._services, self.shards.service, server)
         routing = self.shards.routing
         routing.local = LocalCalls(by_name, self._router, self.guard, self._queue, routing.checks)

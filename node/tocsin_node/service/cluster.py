@@ -12,6 +12,7 @@ import logging
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 
 from tocsin.v1 import cluster_pb2
@@ -73,6 +74,8 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._folder = folder
         self._worker_count = worker_count
         self._backing_up = False
+        # Set by the server; see `Activity.backup`.
+        self.record_backup: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
         self._began_ms = replica.clock.elapsed_ms()
         self._version = importlib.metadata.version("tocsin")
 
@@ -243,10 +246,12 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
         )
         try:
-            # Finish the write even if the call is cancelled, and remove the file afterwards.
-            snapshot = await asyncio.shield(writing)
-            async for part in _parts(file, snapshot.at):
-                yield part
+            is_part = len(self._replica.state.sharding.active()) > 1
+            async with nullcontext() if is_part else self.record_backup():
+                # Finish the write even if the call is cancelled, and remove the file afterwards.
+                snapshot = await asyncio.shield(writing)
+                async for part in _parts(file, snapshot.at):
+                    yield part
         finally:
             if writing.done():
                 self._forget(file)

@@ -9,13 +9,16 @@ from urllib.parse import urlsplit
 from tocsin.diagnostics import DiskProbe
 from tocsin.v1 import cluster_pb2
 from tocsin_node.core.command import SCHEMA
+from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.host_checks import probe_disk
 from tocsin_node.raft.members import PeerNode
 from tocsin_node.raft.transport import diagnose_link
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.security import certs
 from tocsin_node.security.reloading import NodeCertificates, RootAdmins
+from tocsin_node.service._convert import put_time
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.run_logs import log_stores
 
@@ -52,7 +55,11 @@ class DiagnosticMethods:
         if (state := engine.state_digest(compare=request.compare_states)) is not None:
             response.state_digest.index, response.state_digest.format = state.index, state.form
             response.state_digest.digest = state.digest.hex()
+        response.records_backups = expiry.records_backups(replica.state)
+        if backup_ms := replica.state.backup_time_ms:
+            response.backup_age.FromMilliseconds(max(replica.clock.now_ms() - backup_ms, 0))
         if request.probe:
+            await self._add_expiring_tokens(response)
             disk, faults, web_faults = await asyncio.gather(
                 self._probe_disk(), self._link_faults(), self._web_faults()
             )
@@ -62,6 +69,15 @@ class DiagnosticMethods:
             response.disk.min_free_bytes = disk.min_free_bytes
             response.disk.sync_latency.FromTimedelta(disk.sync_latency)
         return response
+
+    async def _add_expiring_tokens(self, response: cluster_pb2.GetDiagnosticsResponse) -> None:
+        state, clock = self._replica.state, self._replica.clock
+        tokens, count = await expiry.expiring_tokens(state, clock.now_ms(), TimeSlice(clock))
+        response.expiring_token_count = count
+        for token in tokens:
+            proto = response.expiring_tokens.add(id=token.id, principal=token.principal)
+            put_time(proto.expire_time, token.expire_time_ms)
+            put_time(proto.use_time, state.access.token_uses.get(token.id))
 
     async def _probe_disk(self) -> DiskProbe:
         """Times a few synced writes to the disk.

@@ -7,6 +7,7 @@ from tocsin_node.core.command import ShardCommand, StagePiece, decode
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.group import RaftGroup
 from tocsin_node.raft.errors import DiskFull
+from tocsin_node.shards.activity import Activity
 from tocsin_node.shards.backup.online import OnlineBackup
 from tocsin_node.shards.control.alarms import ShardAlarms
 from tocsin_node.shards.control.clocks import Clocks
@@ -44,7 +45,10 @@ class ShardNode:
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)
-        backup = OnlineBackup(self.replica, peers, procedures, self.routing.ask_stream)
+        self.activity = Activity(self.replica, peers)
+        backup = OnlineBackup(
+            self.replica, peers, procedures, self.routing.ask_stream, self.activity
+        )
         self.routing.spanning["ClusterService/StreamSnapshot"] = backup.stream
         self.queues = SharedQueues(group, peers, procedures, self.copies)
         add_totals(self.routing)

@@ -93,6 +93,7 @@ class Guard:
         self._public = Counter[str]()  # Calls without a token since the last `_tick`, by address.
         self._streams: dict[asyncio.Timeout, CallContext] = {}
         self._stream_counts = Counter[tuple[str, str]]()
+        self._used: set[str] = set()  # ids of the tokens accepted since the last `take_used`
         self._timer: asyncio.TimerHandle | None = None
         replica.subscribe(self._on_changes)
 
@@ -108,6 +109,11 @@ class Guard:
         """Replaces the root tokens. This ends the sessions and streams of any removed token."""
         self._verifier = Verifier(hashes)
         self._check_streams()
+
+    def take_used(self) -> list[str]:
+        """Returns the ids of the tokens that made a call or had a stream since the last call."""
+        used, self._used = self._used, set()
+        return list(used)
 
     async def authenticate(self, method: Method, context: CallContext) -> None:
         """Checks the call's token and sets `context.caller`. Runs before the request is decoded."""
@@ -224,13 +230,18 @@ class Guard:
         """Authorizes a request for /metrics from local state. Any thread may call this."""
         sha256 = bearer_hash(authorization)
         state = self._replica.state
-        caller = self._verifier.caller(state, sha256, max(self._tick_time_ms, state.time_ms))
+        caller = self._verify(sha256, max(self._tick_time_ms, state.time_ms))
         if caller is None:
             return HTTPStatus.UNAUTHORIZED
         return HTTPStatus.OK if caller.has(Role.MONITOR) else HTTPStatus.FORBIDDEN
 
     def _local_caller(self, sha256: str) -> Caller | None:
-        return self._verifier.caller(self._replica.state, sha256, self._replica.clock.now_ms())
+        return self._verify(sha256, self._replica.clock.now_ms())
+
+    def _verify(self, sha256: str, now_ms: int) -> Caller | None:
+        if (caller := self._verifier.caller(self._replica.state, sha256, now_ms)) is not None:
+            self._used.add(caller.token_id)
+        return caller
 
     def _defer_worker(self, sha256: str) -> None:
         """Raises a retryable error for a worker whose token is, or may be, suspended by a restore.

@@ -24,6 +24,7 @@ from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
 from tocsin_node.core.store.access import AccessLog
+from tocsin_node.monitoring.expiry import replace_time_ms
 from tocsin_node.service import _convert, status
 from tocsin_node.service._pages import CHECK_EVERY, Page, decode_token, encode_token
 from tocsin_node.service.access import _messages, owners
@@ -53,11 +54,11 @@ class AccessService(SignInCalls):
             namespaces=map(_messages.namespace_proto, policies),
             applied_index=state.index,
         )
-        if (token := self._own_token(context)) is not None:
-            _convert.put_time(response.expire_time, token.expire_time_ms or None)
         if (session := await self._own_session(context)) is not None:
             response.session.CopyFrom(session_proto(session))
-            response.expire_time.CopyFrom(response.session.expire_time)
+        if (own := session or self._own_token(context)) is not None and own.expire_time_ms:
+            _convert.put_time(response.expire_time, own.expire_time_ms)
+            _convert.put_time(response.replace_time, replace_time_ms(own))
         return response
 
     async def ApplyAccess(  # noqa: N802

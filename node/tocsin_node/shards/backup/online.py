@@ -27,6 +27,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Scope
+from tocsin_node.shards.activity import Activity
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers, Procedure, Procedures
 
@@ -58,10 +59,16 @@ class OnlineBackup:
     """
 
     def __init__(
-        self, replica: Replica, peers: Peers, procedures: Procedures, ask_stream: AskStream
+        self,
+        replica: Replica,
+        peers: Peers,
+        procedures: Procedures,
+        ask_stream: AskStream,
+        activity: Activity,
     ) -> None:
         self._replica = replica
         self._peers = peers
+        self._activity = activity
         self._ask_stream = ask_stream
         procedures.add(POSITION, self._position)
         procedures.add(AWAIT_APPLIED, self._await_applied)
@@ -71,7 +78,7 @@ class OnlineBackup:
     ) -> AsyncGenerator[Message, None]:
         # Each part comes from this member's process if that answers, and otherwise from another.
         method = replace(method, scope=Scope.SHARD)
-        async with contextlib.AsyncExitStack() as stack:
+        async with self._activity.backup(), contextlib.AsyncExitStack() as stack:
             streams: dict[int, AsyncIterator[bytes]] = {}
 
             async def write_part(shard: int) -> StreamSnapshotResponse:
