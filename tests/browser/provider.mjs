@@ -39,7 +39,6 @@ const provider = new Provider(url, {
     revocation: { enabled: true },
   },
   claims: { email: ["email"], profile: ["groups"] },
-  conformIdTokenClaims: false,
   findAccount(_, sub) {
     const [name, ...groups] = sub.split("+");
     return { accountId: sub, claims: () => ({ sub, email: `${name}@example.com`, groups }) };

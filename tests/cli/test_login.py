@@ -109,7 +109,7 @@ def test_the_device_flow_uses_pkce_and_slows_down_while_the_provider_is_down(iss
 
     monkeypatch.setattr(oidc, "time", SimpleNamespace(sleep=sleep, monotonic=time.monotonic))
     token = oidc.Provider(oidc.App("corp", issuer.url, "tocsin")).device_flow(lambda *_: None)
-    assert [token] == issuer.issued
+    assert [token.id_token] == issuer.issued
     assert waits == [5, 10, 20, 40, 60, 60]
 
 

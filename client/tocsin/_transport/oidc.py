@@ -12,6 +12,7 @@ import http.client
 import json
 import re
 import secrets
+import ssl
 import time
 import urllib.error
 import urllib.request
@@ -27,6 +28,7 @@ from tocsin.errors import ConfigError, NotAllowed, Unavailable
 
 TIMEOUT_S = 5.0
 RESPONSE_BYTES_MAX = 1024 * 1024
+ACCESS_TOKEN_BYTES_MAX = 16 * 1024
 DEVICE_WAIT_MAX_S = 1800
 DEVICE_INTERVAL_MAX_S = 60
 
@@ -42,6 +44,15 @@ class App:
     audience: str
     scopes: Sequence[str] = ("openid",)
     workload: bool = False
+    ca: str = ""  # further authorities to trust, in PEM
+
+
+@dataclass(frozen=True, repr=False)
+class Tokens:
+    """The result of a sign-in. The access token lets the leader ask for further claims."""
+
+    id_token: str
+    access_token: str = ""
 
 
 def apps_of(credentials: Credentials) -> list[App]:
@@ -54,6 +65,8 @@ def apps_of(credentials: Credentials) -> list[App]:
         raise ConfigError(f"the file's issuers are invalid: {quoted(error)}") from None
     if not all(is_secure_url(each.url) for each in apps):
         raise ConfigError("the file's issuers are invalid: each needs an https:// URL")
+    if not all(each.ca.isascii() for each in apps):
+        raise ConfigError("the file's issuers are invalid: ca must hold certificates in PEM")
     return apps
 
 
@@ -68,6 +81,12 @@ def is_secure_url(url: object) -> bool:
     except ValueError:
         return False
     return parts.scheme == "https" or (parts.scheme == "http" and _is_local(url))
+
+
+def is_access_token(value: object) -> bool:
+    """Whether it is within the limit, and can be sent in a header."""
+    fits = isinstance(value, str) and len(value) <= ACCESS_TOKEN_BYTES_MAX
+    return fits and re.fullmatch(r"[!-~]+", str(value)) is not None
 
 
 def nonce_of(secret: str) -> str:
@@ -105,6 +124,9 @@ class Provider:
     def keys(self) -> dict[str, Any]:
         return self._get(self.endpoint("jwks_uri"))
 
+    def user_info(self, access_token: str) -> dict[str, Any]:
+        return self._get(self.endpoint("userinfo_endpoint"), access_token)
+
     def endpoint(self, name: str) -> str:
         url = self._document.get(name)
         if not is_secure_url(url) or (_is_local(str(url)) and not _is_local(self._app.url)):
@@ -124,8 +146,8 @@ class Provider:
         url = self.endpoint("authorization_endpoint")
         return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
 
-    def redeem(self, flow: CodeFlow, redirect_uri: str, callback: Mapping[str, str]) -> str:
-        """Returns the ID token for the query of a callback."""
+    def redeem(self, flow: CodeFlow, redirect_uri: str, callback: Mapping[str, str]) -> Tokens:
+        """Returns the tokens for the query of a callback."""
         if not flow.has_state(callback):
             raise refused("the response belongs to another sign-in; start again")
         if callback.get("iss", self._app.url) != self._app.url:
@@ -139,10 +161,10 @@ class Provider:
             redirect_uri=redirect_uri,
             code_verifier=flow.verifier,
         )
-        return _id_token(answer)
+        return _tokens(answer)
 
-    def device_flow(self, show: Callable[[str, str], None]) -> str:
-        """Calls `show` with a URL and a code, and returns the ID token once the user has agreed."""
+    def device_flow(self, show: Callable[[str, str], None]) -> Tokens:
+        """Calls `show` with a URL and a code, and returns the tokens once the user has agreed."""
         verifier, scope = secrets.token_urlsafe(), " ".join(self._app.scopes)
         begun = self._post(
             "device_authorization_endpoint", scope=scope, **_pkce_challenge(verifier)
@@ -172,15 +194,15 @@ class Provider:
             if answer.get("error") == "slow_down":
                 interval_s += 5
             elif answer.get("error") != "authorization_pending":
-                return _id_token(answer)
+                return _tokens(answer)
         raise refused("the code has expired; start again")
 
-    def _get(self, url: str) -> dict[str, Any]:
-        return fetch(url, ca_file=self._ca_file)
+    def _get(self, url: str, bearer: str = "") -> dict[str, Any]:
+        return fetch(url, bearer=bearer, ca_file=self._ca_file, ca=self._app.ca)
 
     def _post(self, endpoint: str, **form: str) -> dict[str, Any]:
         form["client_id"] = self._app.audience
-        return fetch(self.endpoint(endpoint), form=form, ca_file=self._ca_file)
+        return fetch(self.endpoint(endpoint), form=form, ca_file=self._ca_file, ca=self._app.ca)
 
 
 def fetch(
@@ -189,6 +211,7 @@ def fetch(
     form: Mapping[str, str] | None = None,
     bearer: str = "",
     ca_file: str | None = None,
+    ca: str = "",
 ) -> dict[str, Any]:
     """Returns a JSON object; for a form, also an OAuth error. It follows no redirect."""
     # Kubernetes serves its keys only as the second type.
@@ -203,7 +226,10 @@ def fetch(
         if url.startswith("http:"):
             opener.add_handler(urllib.request.HTTPHandler())
         else:
-            opener.add_handler(urllib.request.HTTPSHandler(context=client_context(ca_file)))
+            context = client_context(ca_file)
+            if ca:
+                context.load_verify_locations(cadata=ca)
+            opener.add_handler(urllib.request.HTTPSHandler(context=context))
         request = urllib.request.Request(url, body, headers)  # noqa: S310 - only HTTP has a handler
         with opener.open(request, timeout=TIMEOUT_S) as response:
             while chunk := response.read1(65536):
@@ -212,7 +238,13 @@ def fetch(
                     raise _unavailable(f"{shown} responds with too much, or too slowly")
     except (OSError, http.client.HTTPException, ValueError) as error:
         cause = error.reason if isinstance(error, urllib.error.URLError) else error
-        raise _unavailable(f"cannot reach {shown}: {quoted(cause)}") from None
+        failure = _unavailable(f"cannot reach {shown}: {quoted(cause)}")
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            failure.hint = (
+                "if the provider has a private authority, get a new connection file from an admin, "
+                "or set SSL_CERT_FILE to the authority's certificate"
+            )
+        raise failure from None
     if response.status != 200 and not (form and response.status in (400, 401, 403)):
         raise _unavailable(f"{shown} returned HTTP status {response.status}")
     try:
@@ -238,11 +270,12 @@ def _pkce_challenge(verifier: str) -> dict[str, str]:
     return {"code_challenge": digest.decode().rstrip("="), "code_challenge_method": "S256"}
 
 
-def _id_token(answer: Mapping[str, Any]) -> str:
+def _tokens(answer: Mapping[str, Any]) -> Tokens:
     token = answer.get("id_token")
     if not (isinstance(token, str) and token.isascii()):
         raise _refusal(answer)
-    return token
+    access_token = answer.get("access_token", "")
+    return Tokens(token, access_token if is_access_token(access_token) else "")
 
 
 def _refusal(answer: Mapping[str, Any]) -> NotAllowed:

@@ -69,7 +69,7 @@ def explained(error: Exception) -> tuple[str, str, int]:
                 f"job {error.metadata['job']} exists"  # without the node's advice for programs
             )
         hint = _HINTS_BY_REASON.get(error.reason) or error.hint or _first(_HINTS, error, "")
-        if error.hint and "similar" in error.metadata:
+        if error.hint and ("similar" in error.metadata or error.reason == "ISSUER_UNAVAILABLE"):
             hint = error.hint
         if error.reason == "QUOTA_EXCEEDED" and "limit" in error.metadata:
             hint = error.hint or _FULL_LIMIT_HINT

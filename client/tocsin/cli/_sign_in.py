@@ -47,13 +47,13 @@ def has_browser() -> bool:
     return sys.platform in ("darwin", "win32") and "SSH_CONNECTION" not in os.environ
 
 
-def through_device(app: oidc.App) -> str:
+def through_device(app: oidc.App) -> oidc.Tokens:
     return oidc.Provider(app).device_flow(
         lambda url, code: _output.note(f"Open {url} and enter the code {oidc.quoted(code)}")
     )
 
 
-def through_browser(app: oidc.App, flow: oidc.CodeFlow, port: int) -> str:
+def through_browser(app: oidc.App, flow: oidc.CodeFlow, port: int) -> oidc.Tokens:
     provider = oidc.Provider(app)
     callbacks: queue.SimpleQueue[dict[str, str]] = queue.SimpleQueue()
 

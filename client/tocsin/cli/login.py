@@ -93,18 +93,20 @@ def login(
         raise BadInput("that file lists no issuers; make one with tocsin credentials connection")
     nonce_secret = ""
     if id_token_file is not None:
-        id_token = _sign_in.from_file(id_token_file)
+        tokens = oidc.Tokens(_sign_in.from_file(id_token_file))
     elif github_actions:
-        id_token = _sign_in.from_github(_sign_in.choose(apps, issuer, workload=True))
+        tokens = oidc.Tokens(_sign_in.from_github(_sign_in.choose(apps, issuer, workload=True)))
     elif device or not (port or _sign_in.has_browser()):
-        id_token = _sign_in.through_device(_sign_in.choose(apps, issuer, workload=False))
+        tokens = _sign_in.through_device(_sign_in.choose(apps, issuer, workload=False))
     else:
         app, flow = _sign_in.choose(apps, issuer, workload=False), oidc.CodeFlow()
-        id_token, nonce_secret = _sign_in.through_browser(app, flow, port or 0), flow.nonce_secret
+        tokens, nonce_secret = _sign_in.through_browser(app, flow, port or 0), flow.nonce_secret
     with tempfile.TemporaryDirectory() as folder:  # The connection file may have been a pipe.
         files.write(copy := Path(folder, "connection.json"), known)
         with replace(settings, credentials=str(copy)).client() as client:
-            issued = client.sign_in(id_token, nonce_secret=nonce_secret)
+            issued = client.sign_in(
+                tokens.id_token, nonce_secret=nonce_secret, access_token=tokens.access_token
+            )
     try:
         make_folder(path.parent, 0o700)
     except OSError as error:

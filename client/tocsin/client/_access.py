@@ -187,13 +187,17 @@ class AccessCalls(ServiceCalls):
         request = access_pb2.CloseSessionRequest()
         await self._pool.call(lambda s: s.access.CloseSession, request, within=self.timeout)
 
-    async def sign_in(self, id_token: str, *, nonce_secret: str = "") -> IssuedToken:
+    async def sign_in(
+        self, id_token: str, *, nonce_secret: str = "", access_token: str = ""
+    ) -> IssuedToken:
         """Trades an OpenID Connect ID token for the token of a new session. Needs no token.
 
         This client keeps its own credentials.
 
         Args:
             nonce_secret: The text whose SHA-256, in hexadecimal, is the ID token's nonce.
+            access_token: The one that came with the ID token. With it, the leader asks the issuer
+                for the groups and the name if the ID token lacks them.
 
         Raises:
             NotAllowed: The ID token is invalid (SIGN_IN_REFUSED) or gives no role (NO_ROLE).
@@ -201,7 +205,10 @@ class AccessCalls(ServiceCalls):
         """
         secret = new_token()
         request = access_pb2.SignInRequest(
-            id_token=id_token, sha256=token_hash(secret).hex(), nonce_secret=nonce_secret
+            id_token=id_token,
+            sha256=token_hash(secret).hex(),
+            nonce_secret=nonce_secret,
+            access_token=access_token,
         )
         response = await self._pool.call(lambda s: s.access.SignIn, request, within=self.timeout)
         found = _convert.read(SignInSession, response.session)

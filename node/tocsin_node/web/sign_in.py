@@ -101,11 +101,12 @@ async def _finish(request: Request) -> Response:
     except ApiError as error:
         return _failure(request, error)  # The cookie stays for the sign-in that it belongs to.
     try:
-        id_token = await _connection(request, pending).call(
+        tokens = await _connection(request, pending).call(
             lambda provider: provider.redeem(pending.flow, _redirect_uri(request), callback)
         )
         signing_in = access_pb2.SignInRequest(
-            id_token=id_token,
+            id_token=tokens.id_token,
+            access_token=tokens.access_token,
             sha256=token_hash(session).hex(),
             nonce_secret=pending.flow.nonce_secret,
         )

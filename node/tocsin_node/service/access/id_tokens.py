@@ -6,7 +6,9 @@ not block the event loop.
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import hashlib
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -71,6 +73,12 @@ class IdToken:
                     if jws.validate_compact(self._signed, key, registry=self._registry):
                         return True
         return False
+
+    def came_with(self, access_token: str) -> bool:
+        """Whether the access token matches `at_hash`, a claim that issuers may leave out."""
+        digest = hashlib.new(f"sha{self._header['alg'][-3:]}", access_token.encode()).digest()
+        half = base64.urlsafe_b64encode(digest[: len(digest) // 2]).decode().rstrip("=")
+        return self.claims.get("at_hash") in (None, half)
 
     def wrong_signature(self) -> RequestError:
         return _refused("signature", f"its signature matches no key of {self.issuer.url}")

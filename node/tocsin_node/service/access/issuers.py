@@ -20,6 +20,7 @@ from tocsin_node.config import Config, IssuerConfig
 from tocsin_node.core.access import GROUP, SIGNED_IN_PREFIX
 from tocsin_node.core.store.sign_ins import Claims
 from tocsin_node.runtime.threads import in_own_thread
+from tocsin_node.security.certs import only_certificates
 
 if TYPE_CHECKING:
     from tocsin_node.service.access.id_tokens import IdToken
@@ -30,6 +31,11 @@ USABLE_S = 86_400.0  # how long cached keys are used while their issuer is down
 WAIT_S = 5.0
 DISPLAY_NAME_MAX = 128
 NESTING_MAX = 4
+USER_INFO_WAIT_S = 2.0  # shorter than a client's timeout for one try of the call
+USER_INFO_THREADS_MAX = 32  # for each issuer
+CA_BYTES_MAX = 64 * 1024
+
+_Flat = dict[str, dict[str, None]]
 
 _NO_EXTRA = "single sign-on needs an extra on this node: pip install 'tocsin[node,sso]'"
 
@@ -42,10 +48,11 @@ class Identity:
     principal: str
     display_name: str
     claims: Claims
+    problem: str = ""  # why the claims of the UserInfo endpoint are missing
 
 
 class Keys:
-    """The signing keys of one issuer. At most one fetch is in progress."""
+    """The signing keys and UserInfo of one issuer. At most one fetch of keys is in progress."""
 
     def __init__(self, issuer: IssuerConfig, folder: Path, elapsed_s: Callable[[], float]) -> None:
         self._elapsed_s = elapsed_s
@@ -53,6 +60,8 @@ class Keys:
         self._issuer = issuer
         self._ca_file = str(folder / issuer.ca) if issuer.ca else None
         self._keys: list[Any] = []
+        self._provider: oidc.Provider | None = None
+        self._asking: set[asyncio.Future[dict[str, Any]]] = set()
         self._fetched = self._tried = -math.inf
         self._fetch: asyncio.Future[list[Any]] | None = None
 
@@ -69,12 +78,34 @@ class Keys:
                     self.problem = f"{self._issuer.url} does not respond"
         return self._keys if self._elapsed_s() - self._fetched < USABLE_S else []
 
+    async def user_info(self, token: IdToken, access_token: str) -> dict[str, Any]:
+        """Fetches the claims of a verified token's subject. Raises Unavailable or RequestError."""
+        provider = self._provider
+        assert provider is not None, "its keys have verified the token"
+        if not token.came_with(access_token):
+            raise Unavailable("the access token belongs to another sign-in")
+        if len(self._asking) >= USER_INFO_THREADS_MAX:
+            raise RequestError("OVERLOADED", "too many sign-ins are waiting for the issuer; retry")
+        self._asking.add(asking := in_own_thread(lambda: provider.user_info(access_token)))
+        asking.add_done_callback(self._asking.discard)
+        if not (await asyncio.wait([asking], timeout=USER_INFO_WAIT_S))[0]:
+            raise Unavailable(f"{self._issuer.url} does not respond")
+        if asking.result().get("sub") != token.claims["sub"]:
+            raise Unavailable("it describes another subject")
+        return asking.result()
+
+    async def authority(self) -> str:
+        """The certificates that `tocsin login` needs to reach the issuer, or ""."""
+        if self._ca_file is None or self._issuer.workload:
+            return ""
+        return await asyncio.to_thread(_read_authority, Path(self._ca_file))
+
     def _download(self) -> list[Any]:
         if importlib.util.find_spec("joserfc") is None:
             raise Unavailable(_NO_EXTRA)
         from tocsin_node.service.access.id_tokens import import_keys  # noqa: PLC0415 - optional
 
-        provider = oidc.Provider(self._issuer.app, self._ca_file)
+        provider = self._provider = oidc.Provider(self._issuer.app, self._ca_file)
         if not (keys := import_keys(provider.keys())):
             raise Unavailable(f"{self._issuer.url} publishes no usable signing key")
         return keys
@@ -106,7 +137,12 @@ class Issuers:
         await self._keys[name].get(refetch=True)
         return self._keys[name].problem
 
-    async def verify(self, text: str, nonce_secret: str, now_s: float) -> Identity:
+    async def authority(self, name: str) -> str:
+        return await self._keys[name].authority()
+
+    async def verify(
+        self, text: str, nonce_secret: str, now_s: float, access_token: str = ""
+    ) -> Identity:
         """Verifies an ID token and returns its identity. Raises RequestError."""
         if not self.configured:
             raise RequestError("AUTH_DISABLED", "the leader's cluster file lists no issuers")
@@ -116,12 +152,26 @@ class Issuers:
         # If no cached key signed the token, fetch the keys again, as the issuer may have a new one.
         for refetch in (False, True):
             known = await keys.get(refetch=refetch)
-            if found := await run(self._thread, _identify, token, known, nonce_secret, now_s):
-                return found
+            if await run(self._thread, token.is_signed_by, known):
+                token.check(now_s, nonce_secret)
+                return await self._identity(token, access_token)
         if keys.problem:
             message = f"cannot get the keys of issuer {token.issuer.name}: {keys.problem}"
             raise RequestError("ISSUER_UNAVAILABLE", message)
         raise token.wrong_signature()
+
+    async def _identity(self, token: IdToken, access_token: str) -> Identity:
+        """If UserInfo fails, the ID token alone decides, because it may be enough for a role."""
+        run, issuer = asyncio.get_running_loop().run_in_executor, token.issuer
+        claims, problem = await run(self._thread, _flattened, token.claims), ""
+        is_complete = issuer.groups_claim in claims and issuer.name_claim in claims
+        if access_token and not (is_complete or issuer.workload):
+            try:
+                more = await self._keys[issuer.name].user_info(token, access_token)
+                claims = await run(self._thread, _merged, claims, more)
+            except Unavailable as error:
+                problem = error.message
+        return await run(self._thread, _identify, token, claims, problem)
 
     def _read(self, text: str) -> IdToken:
         try:
@@ -131,12 +181,24 @@ class Issuers:
         return IdToken(text, self.configured)
 
 
-def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) -> Identity | None:
-    """Returns the token's identity, or None if none of the keys signed it."""
-    if not token.is_signed_by(keys):
-        return None
-    token.check(now_s, nonce_secret)
-    issuer, claims = token.issuer, _flattened(token.claims)
+def _read_authority(path: Path) -> str:
+    try:
+        fits = path.stat().st_size <= CA_BYTES_MAX
+        return only_certificates(path.read_bytes()).decode() if fits else ""
+    except (OSError, ValueError):
+        return ""  # Fetching the keys reports the problem.
+
+
+def _merged(claims: _Flat, user_info: Mapping[str, Any]) -> _Flat:
+    """The ID token's claims win. An address and its `email_verified` come from one source."""
+    more = _flattened(user_info)
+    if "email" in claims or "email_verified" in claims:
+        more = {name: v for name, v in more.items() if name not in ("email", "email_verified")}
+    return more | claims
+
+
+def _identify(token: IdToken, claims: _Flat, problem: str) -> Identity:
+    issuer = token.issuer
     names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
     display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
     if "false" in claims.get("email_verified", ()):
@@ -155,7 +217,7 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
         )
     claims[GROUP] = claims.get(issuer.groups_claim, {})
     digest = hashlib.sha256(json.dumps([issuer.url, token.claims["sub"]]).encode()).hexdigest()
-    return Identity(issuer, SIGNED_IN_PREFIX + digest[:32], display_name, claims)
+    return Identity(issuer, SIGNED_IN_PREFIX + digest[:32], display_name, claims, problem)
 
 
 def _flattened(claims: Mapping[str, Any], depth: int = 0) -> dict[str, dict[str, None]]:

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tocsin._transport.oidc import quoted
+from tocsin._transport.oidc import ACCESS_TOKEN_BYTES_MAX, is_access_token, quoted
 from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import NAME_PART, PAGE_SIZE_MAX, QUEUE_ALLOWED, RequestError, Violations
@@ -51,10 +51,15 @@ class SignInCalls(ServiceBase):
         sha256 = _messages.hexadecimal(request.sha256, 64, "sha256", faults)
         if not 0 < len(request.id_token) <= ID_TOKEN_BYTES_MAX:
             faults.add("id_token", f"must have 1 to {ID_TOKEN_BYTES_MAX} characters")
+        if request.access_token and not is_access_token(request.access_token):
+            allowed = f"at most {ACCESS_TOKEN_BYTES_MAX} visible ASCII characters"
+            faults.add("access_token", f"must have {allowed}")
         faults.refuse_if_any()
         self._require_home()
         now_s = self._replica.clock.now_ms() / 1000
-        who = await self.issuers.verify(request.id_token, request.nonce_secret, now_s)
+        who = await self.issuers.verify(
+            request.id_token, request.nonce_secret, now_s, request.access_token
+        )
 
         def decide() -> commands.SignIn:
             bound = bound_roles(self._replica.state.access.sign_ins, who.issuer.name, who.claims)
@@ -78,6 +83,8 @@ class SignInCalls(ServiceBase):
         self, request: access_pb2.ListIssuersRequest, context: CallContext
     ) -> access_pb2.ListIssuersResponse:
         listed = [access_pb2.Issuer(**asdict(each.app)) for each in self.issuers.configured]
+        for each in listed:
+            each.ca = await self.issuers.authority(each.name)
         if request.check:
             context.caller.require(Role.MONITOR, purpose="to check the issuers")
             problems = await asyncio.gather(*(self.issuers.problem(each.name) for each in listed))
@@ -186,6 +193,8 @@ def _no_role(who: Identity) -> RequestError:
         shown += f" and {len(groups) - GROUPS_SHOWN} more"
     if not (who.issuer.workload or who.issuer.groups_claim in who.claims):
         shown += f"; the ID token has no claim {who.issuer.groups_claim}"
+    if who.problem:
+        shown += f"; UserInfo failed: {who.problem}"
     contact = who.issuer.contact
     return RequestError(
         "NO_ROLE",
