@@ -11,6 +11,9 @@ x-node: &node
   read_only: true
   tmpfs: [/tmp]
   stop_grace_period: 30s
+  environment:
+    # To be able to undo an upgrade, set this in .env to the schema in use, such as 7 for 0.4.0.
+    TOCSIN_HOLD_SCHEMA: "${TOCSIN_HOLD_SCHEMA:-}"
   healthcheck:
     # The certificate does not name localhost, and the probe sends no secret.
     test: [CMD, curl, --fail, --silent, --insecure, "https://localhost:7103/readyz"]

@@ -76,6 +76,8 @@ spec:
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: TOCSIN_RAFT__CERTS, value: /etc/tocsin}
+            # To be able to undo an upgrade, set this to the schema in use, such as "7" for 0.4.0.
+            - {name: TOCSIN_HOLD_SCHEMA, value: ""}
           ports:
             - {name: raft, containerPort: 7101}
             - {name: api, containerPort: 7102}

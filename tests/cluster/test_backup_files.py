@@ -75,6 +75,18 @@ def test_a_damaged_journal_is_named_and_leaves_the_snapshots(killed, folder, tmp
     assert backups.check(min(folder.glob("snapshots/*.snap"))).job_count == 1
 
 
+def test_an_extract_can_end_before_an_entry_and_lists_the_rest(folder, tmp_path):
+    out, left_out = tmp_path / "out", []
+    before = backups.check(min(folder.glob("snapshots/*.snap"))).index + 2
+    assert backups.extract(folder, out, before, left_out.extend) == []
+    assert (backups.check(out).index, backups.check(out).job_count) == (before - 1, 1)
+    requests = [(each.kind, *each.names) for each in left_out if each.is_request and each.names]
+    assert requests[-2:] == [("CreateJob", "default/last-job"), ("TriggerJob", "default/last-job")]
+    assert left_out[0].index == before
+    with pytest.raises(backups.BackupError, match="has no entry"):
+        backups.extract(folder, out, left_out[-1].index + 1)
+
+
 def test_wrong_paths_are_refused(folder, tmp_path):
     with pytest.raises(backups.ERRORS, match="outside"):
         backups.extract(folder, folder / "identity.json")

@@ -184,9 +184,17 @@ def test_the_autoscaling_queries_add_up_the_shards_across_a_leader_change(tmp_pa
         evaluate(tmp_path, series, query, 10, {"{}": 40 * len(shards)})
 
 
+@pytest.mark.parametrize(("held", "days", "fires"), [(1, 6, False), (1, 8, True), (0, 8, False)])
+def test_a_schema_that_is_held_for_a_week_raises_an_alert(tmp_path, held, days, fires):
+    series = {'tocsin_schema_held{job="tocsin"}': f"{held}x{days * 1440}"}
+    firing = 'count(ALERTS{alertname="TocsinSchemaHeld", alertstate="firing"})'
+    evaluate(tmp_path, series, firing, days * 1440, {"{}": 1} if fires else {})
+
+
 def test_each_alert_fires_only_when_it_should(tmp_path):
     rules = DEPLOY / "prometheus/alerts.yml"
-    assert re.findall(r"alert: Tocsin(\w+)", rules.read_text()) == list(ALERTS)
+    names = re.findall(r"alert: Tocsin(\w+)", rules.read_text())
+    assert sorted(names) == sorted([*ALERTS, "SchemaHeld"])
     labels = '{job="tocsin", instance="a", kind="payloads", outcome="failed"}'
     tests = []
     for alert, (metric, *samples) in ALERTS.items():
