@@ -60,6 +60,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.AttemptDetails: run_pb2.AttemptDetails,
     types.AttemptError: run_pb2.AttemptError,
     types.AuditFault: job_pb2.AuditFault,
+    types.HandledJob: job_pb2.HandledJob,
     types.Backfill: job_pb2.Backfill,
     types.JobRepair: job_pb2.JobRepair,
     types.Repair: job_pb2.Repair,

@@ -89,7 +89,7 @@ def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None,
         waiting, complete = _waiting(client, queues, skipped) if queues else ([], True)
         is_text = settings.output not in ("json", "yaml")
         _add_dependants(client, waiting[:JOBS_SHOWN] if is_text else waiting)
-        steps = list(_steps(queues, waiting, complete=complete))
+        steps = list(_steps(queues, waiting, complete=complete, skips=bool(skipped)))
         warnings = list(_warnings(queues, waiting, until))
         if until:
             steps[:0] = _handled.steps(skipped, until)
@@ -181,7 +181,9 @@ def _add_dependants(client: Client, waiting: Sequence[Waiting]) -> None:
                 each.dependants += [one for one in below(name) if one not in each.dependants]
 
 
-def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool) -> Iterator[str]:
+def _steps(
+    queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool, skips: bool
+) -> Iterator[str]:
     for queue in queues:
         if queue.name == SAFE_MODE_QUEUE:
             yield "end safe mode: schedules catch up, which adds runs that are not listed here"
@@ -189,7 +191,7 @@ def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: boo
         earlier = _earlier_pause(queue)
         when = f" at {shown_instant(earlier[0])}, when its earlier pause ends" if earlier else ""
         count = with_later(queue.waiting_run_count, queue.deferred_run_count)
-        yield f"resume queue {queue.name}{when}: {count} waiting"
+        yield f"resume queue {queue.name}{when}: {count} waiting" + " before the skip" * skips
     for each in waiting[:JOBS_SHOWN]:
         yield str(each)
         yield from _period_lines(each.periods)

@@ -6,6 +6,7 @@ from tests.product_sim import site
 from tests.product_sim.long.cluster import start_workers
 from tests.product_sim.long.company import TRIGGERED
 from tests.product_sim.long.schedules import DAY_MS, HOUR_MS, MINUTE_MS, instant
+from tocsin_node.shards.backup import namespace
 
 # Trouble
 
@@ -61,6 +62,7 @@ def back_up(sim, job):
 
 
 def restore(sim, job):
+    until_ms = sim.history.now_ms - sim.rng.choice((0, sim.some_periods(job) // 3))
     sim.cluster.stop()
     for worker in list(sim.workers):
         worker.kill(silent=False)
@@ -70,7 +72,15 @@ def restore(sim, job):
     sim.cluster.start()
     sim.wait_for_leader()
     sim.call(None, "reactivate_tokens", sim.call(None, "get_access").tokens)
+    if sim.rng.random() < 0.6:
+        sim.plan(sim.rng.choice((0, 20 * MINUTE_MS)), skip_until, sim, until_ms)
     sim.plan(sim.some_periods(job), resume_everything, sim)
+
+
+def skip_until(sim, until_ms):
+    for team in site.TEAMS:
+        sim.call(None, "skip_handled", team, instant(until_ms))
+    resume_everything(sim)
 
 
 def resume_everything(sim):
@@ -101,6 +111,20 @@ def deploy_often(sim, job):
 def delete(sim, job):
     sim.call(job, "delete_job", job, cancel_active_runs=True)
     sim.plan(sim.rng.choice((3 * HOUR_MS, DAY_MS)), deploy, sim, job)
+
+
+def prune(sim, job):
+    """Deletes all jobs of a team, which later come back from a backup."""
+    saved = namespace.of_state(sim.history.state, site.team_of(job), "")
+    for each in saved.jobs:
+        sim.call(job, "delete_job", each.job.name, cancel_active_runs=True)
+    sim.plan(sim.rng.choice((3 * HOUR_MS, DAY_MS)), restore_jobs, sim, saved)
+
+
+def restore_jobs(sim, saved):
+    for each in saved.jobs:
+        sim.call(None, "restore_job", each.job, anchor_time=each.anchor_time)
+        sim.plan(HOUR_MS, resume, sim, each.job.name)
 
 
 def trigger(sim, job):
@@ -182,7 +206,7 @@ TROUBLE = {
     pause_queue: 2,
     lose_worker: 1,
     outage: 1,
-    back_up: 1,
+    back_up: 2,
 }
-CHANGES = {deploy: 10, deploy_often: 3, trigger: 4, fail_over: 1, cancel: 3, delete: 1}
+CHANGES = {deploy: 10, deploy_often: 3, trigger: 4, fail_over: 1, cancel: 3, delete: 1, prune: 0.5}
 REMEDIES = {repair: 5, repair_one_by_one: 2, interrupted_repair: 4, backfill: 3, retry: 2}

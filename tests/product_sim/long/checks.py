@@ -45,7 +45,7 @@ class NothingLost(Check):
         )
         is_late = history.now_ms - time.ms > MINUTE_MS
         by_policy = is_late and self.sim.jobs[time.job].misfire_policy == "SKIP"
-        assert by_user or by_policy, f"{time} got no run"
+        assert by_user or by_policy or history.asked("skip_handled"), f"{time} got no run"
 
     def covers(self, run, times):
         assert run.is_first, f"{run} repeats old times, but took the new {times}"
@@ -91,7 +91,8 @@ class NoRepeats(Check):
         if history.asked("retry_runs") or (is_again and not run.shown.upstream):
             return
         assert any(
-            time.state != "succeeded" or memory.may_be_stale(history, time) for time in times
+            time.state not in ("succeeded", "handled") or memory.may_be_stale(history, time)
+            for time in times
         ), f"{run} repeats {times}"
 
 
@@ -131,7 +132,7 @@ class Needs(Check):
     def _unmet(self, run):
         (need,) = self.sim.jobs[run.life.name].needs
         met = ("succeeded", "skipped") if need.if_skipped == "ignore" else ("succeeded",)
-        return [time for time in self._inputs(run) if time.state not in met]
+        return [time for time in self._inputs(run) if time.state not in (*met, "handled")]
 
     def _has_excuse(self, run):
         """Whether the manual lets the run wait for an input that has succeeded."""
@@ -158,6 +159,43 @@ class Needs(Check):
         )
 
 
+class Recovery(Check):
+    """`--skip-until` skips the work up to its time and no other. A restored job starts nothing."""
+
+    def handled(self, run, times):
+        assert all(time.ms <= self._until_ms for time in times), f"{run} lost later times: {times}"
+
+    def queued(self, run, times):
+        for each in self.history.ended:
+            is_cause = each.shown.name == run.shown.upstream
+            assert not (is_cause and each.shown.stage.is_handled), f"skipping {each} started {run}"
+
+    def sent(self, request):
+        if request.method == "skip_handled":
+            self._until_ms = ms(request.until)
+
+    def answered(self, request):
+        if request.method != "skip_handled" or request.error:
+            return
+        history = self.history
+        for found in (each for each in request.reply if each.time_count):
+            assert found.to_time <= request.until, f"{found} goes too far"
+            has_needs = self.sim.jobs[found.job].needs  # Its inputs may have been due later.
+            last_ms = ms(found.to_time) if has_needs else self._until_ms
+            for time in (t for t in history.jobs[found.job].times.values() if t.ms <= last_ms):
+                if time.result == "skipped" and time.skip_index > history.restore_index:
+                    time.result = "handled"
+                for run in (run for run in time.unfinished if run.is_first):
+                    shown = run.shown
+                    is_whole = shown.nominal_time_ms <= last_ms < shown.covers_to_ms
+                    assert is_whole or shown.attempts or shown.cancel_requested, (
+                        f"{time} runs again"
+                    )
+
+    def returned(self, name, job):
+        assert job.paused, f"{name} came back running"
+
+
 class Progress(Check):
     """Repairs and backfills end, and a leader with nothing to do writes nothing."""
 
@@ -179,4 +217,4 @@ class Replicas(Check):
             assert is_equal, "the leader's state differs"
 
 
-CHECKS = (Handlers, NothingLost, NoRepeats, Needs, Progress, Replicas)
+CHECKS = (Handlers, NothingLost, NoRepeats, Needs, Recovery, Progress, Replicas)

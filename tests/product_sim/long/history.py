@@ -32,6 +32,7 @@ class Time:
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
+    skip_index: int = 0  # when a policy dropped it
     by_backfill: dict = field(default_factory=dict)  # its result in each backfill or repair
 
     def __repr__(self):
@@ -60,6 +61,7 @@ class Life:
     mark_ms: int
     is_after: bool = False
     paused: bool = False
+    first_ms: int = 0  # its first creation, if it came back from a backup
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
     triggers_ms: list = field(default_factory=list)  # due times of runs with no scheduled time
@@ -91,6 +93,7 @@ class History:
         self.jobs, self.runs = {}, {}  # that are stored
         self.repairs = {}  # the name of the user who began each, by its log index
         self.restores_ms = []
+        self.restore_index = 0
         self.requests = []  # that have no answer yet
         self.starts = []  # the run of each call of a handler
         self.ended = []  # the runs that this entry has ended
@@ -116,6 +119,11 @@ class History:
                     yield Time(need.job, ms, "deleted")
                 elif ms > life.create_ms:
                     yield life.times.get(ms) or Time(need.job, ms, "not_due")
+                elif life.first_ms and ms > life.first_ms:
+                    time = life.times.get(ms)
+                    yield (
+                        time if time and time.state != "skipped" else Time(need.job, ms, "unknown")
+                    )
 
     def upstream_uid(self, name):
         """The log index at which the job that this one needs was last created; 0 without one."""
@@ -128,6 +136,7 @@ class History:
         self._watch(lambda: snapshot.restore(backup[0]))
         self.jobs, self.runs, self._lives = pickle.loads(backup[1])  # noqa: S301 -- its own
         self.restores_ms.append(self.now_ms)
+        self.restore_index = self.index
 
     def _watch(self, make_state):
         with mock.patch.object(store, "keep_hashes", _Table):
@@ -179,10 +188,15 @@ class History:
         if name not in self.jobs:
             life = Life(name, job.uid, job.mark_time_ms, job.mark_time_ms, bool(job.template.after))
             self.jobs[name] = self._lives[name] = life
+            if request := self.asked("restore_job"):
+                life.first_ms = schedules.ms(request.anchor_time)
+                self._tell("returned", name, job)
         life = self.jobs[name]
         for ms in self.scheduled(life, life.mark_ms, job.mark_time_ms):
             if ms not in life.times:
                 life.times[ms] = Time(name, ms, is_plain=False)
+                if not life.paused or ((resume := self.asked("resume_job")) and not resume.skip):
+                    life.times[ms].skip_index = self.index
                 self._tell("skipped", life.times[ms])
         life.versions.setdefault(job.version, self.now_ms)
         life.mark_ms, life.paused = job.mark_time_ms, job.paused
@@ -204,9 +218,11 @@ class History:
         if str(before.state) in ENDS:
             if run.state not in ENDS:
                 run.is_first = False
-                self._queue(run, run.times)
+                self._queue(run, run.times or self._new_times(run))
         elif run.state in ENDS:
             self._end(run)
+        elif shown.covers_count < before.covers_count:
+            self._hand_over(run, [time for time in run.times if time.ms < shown.covers_from_ms])
         elif shown.covers_count != before.covers_count:
             self._take(run, times := self._new_times(run))
             self._tell("covers", run, times)
@@ -252,6 +268,8 @@ class History:
         shown, result = run.shown, run.state.lower()
         self.ended.append(run)
         self._tell("ended", run, f"{run.state} {shown.reason}")
+        if shown.stage.is_handled:
+            self._hand_over(run, list(run.times))
         # Retrying a covering run does not repair a time that has succeeded on its own.
         repaired = [t for t in run.times if len(run.times) == 1 or t.result != "succeeded"]
         never_started = result == "cancelled" and not shown.last_token
@@ -265,6 +283,16 @@ class History:
             time.end_index, time.ran_again = self.index, "~" in shown.name
         if result == "succeeded" and shown.origin.rerun in self.repairs:
             self._outdate(run, repaired, shown.origin.rerun)
+
+    def _hand_over(self, run, times):
+        """recovery.md: `--skip-until` takes times from a run. An `after` job keeps no result."""
+        self._tell("handled", run, times)
+        for time in times:
+            run.times.remove(time)
+            time.unfinished.remove(run)
+            time.is_plain = False
+            if not time.end_index:
+                time.result = "handled"
 
     def _outdate(self, run, repaired, repair):
         """pipelines.md: a time that needs a repaired one runs again, if the user may run it."""

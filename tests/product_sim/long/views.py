@@ -32,7 +32,9 @@ class View(Check):
         if state == "unknown":
             return memory.may_be_unknown(self.history, time)
         if state == "out_of_date":
-            return time.state == "succeeded" and memory.may_be_stale(self.history, time)
+            return time.state in ("succeeded", "handled") and memory.may_be_stale(
+                self.history, time
+            )
         return _SAME.get(state, state) == time.state
 
     def compare_counts(self, name, times, **shown):
@@ -117,7 +119,7 @@ class Plans(View):
         lacking = {p.job for p in plan.jobs if any(getattr(p, f"{k}_count") for k in _LACKING)}
         for name in filter(request.user.may_use, self._with_below(request.name)):
             for time in self.times(name, *period):
-                is_done = time.state == "succeeded" and not time.is_out_of_date
+                is_done = time.state in ("succeeded", "handled") and not time.is_out_of_date
                 if is_done or memory.may_vanish(history, time):
                     continue
                 assert not plan.complete, f"the repair is complete without {time}"

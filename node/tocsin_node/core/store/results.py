@@ -107,7 +107,7 @@ def _result(state: State, job: Job, time_ms: int, run: Run | None) -> RunState |
         return result
     found = state.ledger[job.name].range_at(time_ms)
     if found is None:
-        result = None if run is None else run.state
+        result = None if run is None or run.stage.is_handled else run.state
     elif found.outcome is Outcome.RUN:
         result = _inferred(state, job, time_ms) if run is None else run.state
     elif found.outcome is Outcome.COALESCED:
@@ -257,7 +257,7 @@ def run_evicted(state: State, run: Run) -> None:
     time_ms = run.nominal_time_ms
     if state.schema < schemas.STORED_RESULTS or time_ms is None or run.cause is Cause.CHILD:
         return
-    if _is_again(run) or state.jobs[run.job].deleted:
+    if _is_again(run) or run.stage.is_handled or state.jobs[run.job].deleted:
         return
     result = _stored(state, run.job, time_ms)
     if result is None and (

@@ -1,0 +1,240 @@
+"""`tocsin backup restore-jobs`, and the warning of the prune that makes it necessary."""
+
+import tarfile
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from msgspec import structs
+
+from tests.support.recovery_site import Site, at, running
+from tocsin import At, Calendar, Every, Job, Param, Worker
+from tocsin.errors import InvalidArgument
+from tocsin.testing import Cluster
+from tocsin_node.core import snapshot
+from tocsin_node.core.rules.zones import bare
+from tocsin_node.shards.backup import bundle
+from tocsin_node.shards.backup.survey import load_part
+
+DATA = Path(__file__).parent.parent / "data"
+WRONG_FILE = "job: bravo/other\nhandler: work\n"
+PRUNE = "-f - --prune --namespace alpha"
+
+
+@pytest.fixture
+def site():
+    with running() as found:
+        found.serve()
+        yield found
+
+
+def back_up(site, folder):
+    return f"backup restore-jobs {site.backup(folder)} --namespace alpha --yes"
+
+
+def delete_all(site):
+    for job in site.client.list_jobs("alpha"):
+        site.client.delete_job(job.name, cancel_active_runs=True)
+
+
+@pytest.mark.parametrize(
+    ("command", "code"), [("apply --yes", 0), ("apply --dry-run", 0), ("diff", 9)]
+)
+def test_a_prune_warns_if_its_files_define_nothing_in_the_namespace(site, command, code):
+    for file, count in (WRONG_FILE, 1), ("job: alpha/b\nhandler: work\n", 0):
+        site.job("alpha/a")
+        done = site(f"job {command} {PRUNE}", code, file)
+        assert done.stderr.count("define no job in namespace alpha") == count
+
+
+def test_jobs_come_back_as_they_were_and_repeat_nothing(site, tmp_path):
+    client = site.client
+    client.create_calendar(Calendar(name="alpha/off", crons=["* 5 * * *"]))
+    jobs = [
+        site.job("alpha/every", schedules=[Every("2h")]),
+        site.job("alpha/once", schedules=[At(at(1))], must_succeed_within=timedelta(hours=1)),
+        site.job(
+            "alpha/twice", schedules=[At(at(3)), At(at(6))], start_deadline=timedelta(seconds=9)
+        ),
+        site.job("alpha/spent", "0 * * * *", max_runs=1),
+        site.job("alpha/partly", "0 * * * *", max_runs=3, exclusions=["alpha/off"]),
+        site.job("alpha/paused", "0 * * * *"),
+        site.job("alpha/after", after=["alpha/every"]),
+    ]
+    other = site.job("bravo/after", after=["alpha/every"])
+    client.pause_job("alpha/paused", "ann: broken")
+    site.advance(at(1, 10))
+    restore = back_up(site, tmp_path)
+    site(f"job apply {PRUNE} --yes", stdin=WRONG_FILE)
+    client.delete_job("alpha/paused")
+    client.delete_calendar("alpha/off")
+    site.advance(at(3, 10))
+    site.calls.clear()
+
+    index = site.state.index
+    plan = site(f"{restore} --dry-run").stderr
+    site(restore.removesuffix(" --yes"), 2)
+    assert site.state.index == index
+    for words in (
+        "idempotency keys change",
+        "cancellations are unknown",
+        "03:00:00Z, which has passed",
+    ):
+        assert words in plan
+    assert [len(site.json(restore)["changes"]) for _ in range(2)] == [8, 0]
+    site.advance(at(4, 10))
+    assert not site.calls
+    assert all(job.held for job in client.list_jobs("alpha"))
+    assert not any(client.apply_job(replace(job, etag=0)).changed for job in jobs)
+    loaded = snapshot.restore(snapshot.snapshot(site.state))
+    assert loaded.ledger["alpha/every"].floor_ms == site.state.ledger["alpha/every"].floor_ms
+
+    site(f"{restore} --resume")
+    site.advance(at(8))
+    ran = {ctx.job: [each.nominal_time for each in site.ran(ctx.job)] for ctx, _ in site.calls}
+    assert ran == {
+        **{name: [at(4, 30), at(6, 30)] for name in ("alpha/every", "alpha/after", "bravo/after")},
+        "alpha/twice": [at(6)],
+        "alpha/partly": [at(4), at(6)],
+    }
+    assert client.get_job("alpha/paused").pause_note == "ann: broken"
+    assert client.get_job("alpha/once").alert is None
+    assert client.get_job(other.name).etag == other.etag
+
+
+def test_a_pipeline_treats_earlier_times_as_unknown_until_a_backfill(site, tmp_path):
+    site.job("alpha/extract", "0 1 * * *")
+    site.job("alpha/a-report", "0 3 * * *", needs=["extract"])
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    site.advance(at(2))
+    assert "--ignore-needs: alpha/extract" in site(restore).stderr
+    site(f"{restore} --resume")
+    site.advance(at(4))
+    assert not site.calls
+    site("job backfill alpha/extract --again --from 2027-03-01T00:30Z")
+    site.advance(5)
+    assert [ctx.job for ctx, _ in site.calls] == ["alpha/extract", "alpha/a-report"]
+
+
+def test_a_job_that_exists_is_not_overwritten(site, tmp_path):
+    site.job("alpha/a")
+    site.job("alpha/busy", after=["alpha/a"])
+    for key in "kept", "cancelled":
+        site.client.trigger("alpha/busy", at=at(9), key=key)
+    restore = back_up(site, tmp_path)
+    site.client.cancel_by_key("alpha/busy", "cancelled")
+    site(f"job apply {PRUNE} --yes", 1, WRONG_FILE)
+    site.job("alpha/a", description="newer")
+    index, done = site.state.index, site.json(restore)
+    site(f"{restore} --timers")
+    assert site.state.index == index
+    site(done["warnings"][-1].partition("run: tocsin ")[2])
+    site(f"{restore} --resume")
+    busy = site.client.get_job("alpha/busy")
+    assert (busy.paused, busy.after[0].job, busy.active_run_count) == (False, "alpha/a", 1)
+
+
+def test_future_timers_return_once_and_give_way_to_newer_ones(site, tmp_path):
+    client, job = site.client, "alpha/remind"
+    site.job(job, payload=Job.json(text="hi"), params=[Param("n", "INTEGER", default=0)])
+    past = client.trigger(job, at=at(1))
+    client.trigger(job, at=at(5), request_id="plain", params={"n": 7}, args={"to": "x"})
+    for key in "same", "moved", "cancelled":
+        client.trigger(job, at=at(6), key=key)
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    site.advance(at(2))
+    assert list(site.json(f"{restore} --timers", 1)["refused"]) == [job]
+    assert site.json(restore)["lostRuns"] == [past.name]
+    assert not client.get_job(job).active_run_count
+    client.trigger(job, at=at(7), key="moved")
+    assert "cancellations are unknown" in site(f"{restore} --timers").stderr
+    client.cancel_by_key(job, "cancelled")
+    assert not site.json(f"{restore} --timers")["changes"]
+    site.advance(at(8))
+    assert [ctx.due_time for ctx in site.ran(job)] == [at(5), at(6), at(7)]
+    ctx, arguments = site.calls[0]
+    assert (ctx.params["n"], arguments["to"], arguments["text"]) == (7, "x", "hi")
+    assert client.get_by_key(job, "same").due_time == at(6)
+
+
+def test_an_application_still_owns_its_jobs(site, tmp_path):
+    worker = Worker(app="shop")
+    worker.job(name="alpha/tidy", every="1d")(tidy)
+    worker.sync(site.client)
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    assert "does not declare: shop" in site(restore).stderr
+    assert worker.sync(site.client).unchanged == ("alpha/tidy",)
+    assert site.client.get_job("alpha/tidy").held
+
+
+def tidy():
+    pass
+
+
+def test_a_refused_job_does_not_stop_the_others(site, tmp_path):
+    site.job("bravo/input", "0 1 * * *")
+    site.job("alpha/a", "0 2 * * *", needs=["bravo/input"])
+    site.job("alpha/b", after=["alpha/a"])
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    site.job("bravo/input")
+    assert list(site.json(restore, 1)["refused"]) == ["alpha/a"]
+    site.job("bravo/input", "0 1 * * *")
+    assert [each["name"] for each in site.json(restore)["changes"]] == ["alpha/a"]
+
+
+def test_bad_input_changes_nothing(site, tmp_path):
+    job = site.job("alpha/a")
+    file = site.backup(tmp_path)
+    delete_all(site)
+    restore, data = f"backup restore-jobs {file} --yes --namespace", file.read_bytes()
+    assert "no job in namespace alfa" in site(f"{restore} alfa", 1).stderr
+    site(f"{restore} alpha/a", 2)
+    site(f"{restore} alpha --timers --resume", 2)
+    for damaged in b"", b"job: a\n", data[:-9], data[:200] + b"xx" + data[202:], bundle.MAGIC:
+        file.write_bytes(damaged)
+        site(f"{restore} alpha", 1)
+    for count, anchor in (0, at(9)), (-1, at(0)):
+        with pytest.raises(InvalidArgument):
+            site.client.restore_job(replace(job, occurrence_run_count=count), anchor_time=anchor)
+    assert not list(site.client.list_jobs())
+
+
+RELEASED = [
+    each for name in ("backup.snapshot", "s*ed.tar.gz") for each in DATA.glob(f"release-*/{name}")
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "file", sorted(RELEASED), ids=lambda file: f"{file.parent.name}-{file.name}"
+)
+def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
+    if file.suffix == ".gz":
+        with tarfile.open(file) as archive:
+            file = tmp_path / "backup.tocsin"
+            file.write_bytes(archive.extractfile(file.name).read())
+    states = [load_part(part) for part in bundle.parts(file)]
+    old = {job.name: job for state in states for job in state.jobs.values() if not job.deleted}
+    now = datetime.fromtimestamp(max(state.time_ms for state in states) // 1_000 + 1, UTC)
+    # Some fixtures were written without the API, which has never accepted such an offset.
+    invalid = {n for n, job in old.items() if any(e.offset_ms % 1_000 for e in job.spec.needs)}
+    with Cluster.embedded(now=now) as cluster, cluster.sync_client() as client:
+        site = Site(cluster, client)
+        for namespace in sorted({name.partition("/")[0] for name in old}):
+            restore = f"backup restore-jobs {file} --namespace {namespace} --yes"
+            site(restore, int(any(name.startswith(f"{namespace}/") for name in invalid)))
+            site(f"{restore} --timers")
+        assert old
+        assert {name: kept(job) for name, job in site.state.jobs.items()} == {
+            name: kept(job) for name, job in old.items() if name not in invalid
+        }
+
+
+def kept(job):
+    spec = structs.replace(job.spec, calendars=(), schedules=tuple(map(bare, job.spec.schedules)))
+    return spec, job.anchor_time_ms, job.run_count
