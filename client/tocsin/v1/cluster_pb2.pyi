@@ -1130,6 +1130,7 @@ class GetDiagnosticsResponse(_message.Message):
     RECORDS_BACKUPS_FIELD_NUMBER: _builtins.int
     BACKUP_AGE_FIELD_NUMBER: _builtins.int
     HELD_SCHEMA_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The answering node."""
     ca_bundle: _builtins.str
@@ -1180,6 +1181,10 @@ class GetDiagnosticsResponse(_message.Message):
     def backup_age(self) -> _duration_pb2.Duration:
         """The time since the newest recorded backup. Unset if there is none."""
 
+    @_builtins.property
+    def archive(self) -> Global___ArchiveStatus:
+        """Absent until the cluster uses a log format that allows an archive."""
+
     def __init__(
         self,
         *,
@@ -1200,10 +1205,11 @@ class GetDiagnosticsResponse(_message.Message):
         records_backups: _builtins.bool = ...,
         backup_age: _duration_pb2.Duration | None = ...,
         held_schema: _builtins.int = ...,
+        archive: Global___ArchiveStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_age", b"backup_age", "disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup_age", b"backup_age", "disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "backup_age", b"backup_age", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "expiring_token_count", b"expiring_token_count", "expiring_tokens", b"expiring_tokens", "held_schema", b"held_schema", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "records_backups", b"records_backups", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "archive", b"archive", "backup_age", b"backup_age", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "expiring_token_count", b"expiring_token_count", "expiring_tokens", b"expiring_tokens", "held_schema", b"held_schema", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "records_backups", b"records_backups", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1312,3 +1318,49 @@ class DiskProbe(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DiskProbe: _TypeAlias = DiskProbe  # noqa: Y015
+
+@_typing.final
+class ArchiveStatus(_message.Message):
+    """The state of one node's archive of runs and definitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENABLED_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    REACH_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    GAP_COUNT_FIELD_NUMBER: _builtins.int
+    enabled: _builtins.bool
+    """Its `archive.enabled`."""
+    size_bytes: _builtins.int
+    """The space that its records take."""
+    max_size_bytes: _builtins.int
+    """Its `archive.size`."""
+    gap_count: _builtins.int
+    """The periods from which it may lack records."""
+    @_builtins.property
+    def reach(self) -> _duration_pb2.Duration:
+        """How far back it holds the runs of every namespace."""
+
+    @_builtins.property
+    def lag(self) -> _duration_pb2.Duration:
+        """How long the oldest unwritten log entry has waited."""
+
+    def __init__(
+        self,
+        *,
+        enabled: _builtins.bool = ...,
+        size_bytes: _builtins.int = ...,
+        max_size_bytes: _builtins.int = ...,
+        reach: _duration_pb2.Duration | None = ...,
+        lag: _duration_pb2.Duration | None = ...,
+        gap_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag", "reach", b"reach"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enabled", b"enabled", "gap_count", b"gap_count", "lag", b"lag", "max_size_bytes", b"max_size_bytes", "reach", b"reach", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ArchiveStatus: _TypeAlias = ArchiveStatus  # noqa: Y015
