@@ -237,6 +237,7 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     monitor = LoopMonitor(
         HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
     )
+    server.admission.busy = lambda: monitor.busy
     files = open_files.OpenFiles(server.node.id)
     server.group.replica.alarms.add("open_files", files.alarms)
     return [

@@ -151,13 +151,14 @@ class RaftGroup:
 
     def load(self) -> Load:
         """Worker capacity and backlog, for metrics."""
-        workers = self.dispatcher.workers()
+        workers, holders = self.dispatcher.sessions, self.dispatcher.holders
+        stuck = [workers.info(each) for each in workers if each.stuck]
         return Load(
             workers=len(workers),
             slots=sum(worker.slots for worker in workers),
-            busy=sum(worker.busy for worker in workers),
+            busy=sum(holders.count(each) for each in holders if workers.get(each)),
             # A stuck slot is also busy until its lease has expired.
-            stuck=sum(max(0, min(each.stuck, each.slots - each.busy)) for each in workers),
+            stuck=sum(max(0, min(each.stuck, each.slots - each.busy)) for each in stuck),
             oldest_due_time_ms=self.dispatcher.oldest_due_time_ms(),
         )
 

@@ -217,7 +217,9 @@ class Server:
         self._services.jobs.writes.claim_queues = self.shards.queues.claim
         self._services.access.prepare_grant = self.shards.fences.prepare_grant
         self._services.access.spread = self._services.jobs.spread = self.shards.copies.spread
+        self.admission = self._services.workers.admission
         if self.metrics is not None:
+            self.metrics.export_while_leading(self.admission.metrics, every_s=1.0)
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
             series = partial(expiry.series, self.group.replica)

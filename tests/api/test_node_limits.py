@@ -58,7 +58,9 @@ async def test_one_team_cannot_take_every_stream(
         await teams.replicated()
 
         held = [await served(open_stream(users["red"], "red")) for _ in range(LIMIT)]
-        extra, _ = await open_stream(users["red"], "red")
+        extra, first = await open_stream(users["red"], "red")
+        if module is workers:  # only Hello shows whether a worker holds leases
+            await extra.write(first)
         error = await refusal(extra.read())
         held.append(await served(open_stream(users["blue"], "blue")))
 

@@ -76,9 +76,7 @@ class Services:
             group.fitness,
             Tzdata(replica, group.fitness, group.zones, slices),
             folder=replica.config.node_data_dir(group.engine.node_id),
-            worker_count=lambda queues: sum(
-                queues is None or not queues.isdisjoint(each.queues) for each in dispatcher.sessions
-            ),
+            worker_count=dispatcher.sessions.count,
         )
 
     def forget_scans(self) -> None:

@@ -26,6 +26,10 @@ class Holders:
         # For each run whose worker has been sent a cancellation, the fencing token of that lease.
         self._cancelled: dict[str, int] = {}
 
+    def __iter__(self) -> Iterator[str]:
+        """Yields the instance id of each holder."""
+        return iter(self._held)
+
     def clear(self) -> None:
         for table in (self.progress, self._held, self._holder_of, self._cancelled):
             table.clear()

@@ -254,6 +254,9 @@ class ReadyOrder:
         yield from ((self._offers_by_handler, name) for name in offer.handlers)
         yield from ((self._offers_by_feature, name) for name in offer.features)
 
+    def offers_on(self, queues: frozenset[str]) -> set[Offer]:
+        return {offer for queue in queues for offer in self._offers_by_queue.get(queue, ())}
+
     def offers_for(self, queue: str, handler: str, features: Features = ()) -> frozenset[Offer]:
         sets = [self._offers_by_feature.get(name, set()) for name in features]
         sets += self._offers_by_queue.get(queue, set()), self._offers_by_handler.get(handler, set())

@@ -387,6 +387,13 @@ class Sessions:
         """The sessions of all processes with this worker id."""
         return [each for each in self._sessions.values() if each.worker_id == worker_id]
 
+    def count(self, queues: frozenset[str] | None) -> int:
+        """How many workers serve any of these queues. None counts all workers."""
+        if queues is None:
+            return len(self)
+        fleets = filter(None, map(self._fleets.get, self._ready.offers_on(queues)))
+        return sum(len(fleet.ranks) for fleet in fleets)
+
     def serving(self, queue: str, handler: str) -> list[Session]:
         """The workers that offer a handler on a queue, including those that will reconnect."""
         fleets = filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler)))

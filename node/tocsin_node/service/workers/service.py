@@ -16,7 +16,7 @@ from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.node_limit import NodeLimit, holder
+from tocsin_node.service.node_limit import NodeLimit
 from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
@@ -28,6 +28,7 @@ from tocsin_node.service.workers._hello import (
 )
 from tocsin_node.service.workers._merging import ReportMerger
 from tocsin_node.service.workers._timers import SessionTimers
+from tocsin_node.service.workers.admission import Admission
 from tocsin_node.service.workers.stream import SessionStream
 
 # The retry delay suggested to a worker while no leader is known. It is short, because a leader is
@@ -51,7 +52,8 @@ class WorkerService:
         self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases)
-        self._session_limit = NodeLimit(replica, shares.WORKER_SESSIONS, SESSIONS_MAX)
+        limit = NodeLimit(replica, shares.WORKER_SESSIONS, SESSIONS_MAX)
+        self.admission = Admission(replica, dispatcher, limit)
 
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
@@ -59,15 +61,14 @@ class WorkerService:
         if not self.leads():
             await context.write(self.redirect())
             return
-        with self._session_limit.hold(holder(context.caller)):
-            stream = SessionStream(self, request_iterator, context)
-            self.timers.add(stream)
-            try:
-                await stream.run()
-            finally:
-                await self.timers.remove(stream)
-                if not self.timers:
-                    await self.heartbeats.clear()
+        stream = SessionStream(self, request_iterator, context)
+        self.timers.add(stream)
+        try:
+            await stream.run()
+        finally:
+            await self.timers.remove(stream)
+            if not self.timers:
+                await self.heartbeats.clear()
 
     async def ListWorkers(  # noqa: N802
         self, request: worker_pb2.ListWorkersRequest, context: CallContext

@@ -18,6 +18,7 @@ prompted. It gets keepalives only while one of its heartbeats is unanswered.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import deque
 from collections.abc import AsyncIterable, Sequence
@@ -39,6 +40,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.node_limit import holder
 from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
@@ -96,6 +98,7 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
+        self._place = contextlib.ExitStack()  # among the admitted sessions
         # Whether the worker accepts assignments in groups, and groups with a list of values per run
         # (columns). Both make frames smaller; see `put_assignments`.
         self._reads_groups = self._reads_columns = False
@@ -142,6 +145,7 @@ class SessionStream:
             self._refusal = RequestError("OVERLOADED", "the worker is not reading its stream")
         finally:
             self._end()
+            self._place.close()
             if self._cut_off is not None:
                 self._cut_off.cancel()
             if self._session is not None:
@@ -426,6 +430,7 @@ class SessionStream:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         service.dispatcher.sessions.returns.expect_fleet(hello.fleet_return.seconds * 1_000)
+        self._place.enter_context(service.admission.admit(session, holder(caller), self._end))
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # The worker's leases date from before the cluster was restored, so all are void.
             log.warning(

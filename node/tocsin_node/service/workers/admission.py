@@ -1,0 +1,132 @@
+"""Decides which workers get a session when the leader cannot serve them all.
+
+A worker that holds leases is always admitted. Others are refused at the limit on sessions and, if
+they take no pace, while the event loop is busy. Load is no reason to refuse a paced worker, whose
+retries would cost more than its session.
+
+A worker that is needed for imminent runs takes the place of an idle one, so no queue starves.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Callable, Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from tocsin_node.admission import RequestError
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.replica import Replica
+from tocsin_node.service.node_limit import NodeLimit
+from tocsin_node.service.status import RETRY_AFTER_MS
+
+# The share of its time that the event loop may be busy. The rest is for the refused workers' calls,
+# and keeps heartbeats prompt: a worker that waits for an answer starts to search for a leader.
+BUSY_MAX = 0.7
+UNPACED_MIN = 200  # so many are admitted at any load, since they cannot be its cause
+RETRIES_PER_S = 25  # of all refused workers, until the delay reaches its maximum
+RETRY_MS_MIN = 1_000
+RETRY_MS_MAX = 40_000
+LATE_MS = 2_000  # a refused worker that is this late no longer counts as waiting
+IDLE_AFTER_MS = 15_000  # since its last assignment
+CANDIDATES = 64  # sessions to examine for one that can yield
+ALARM_AFTER_MS = 10_000
+
+_BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
+_ALARM = (
+    "the leader is refusing workers, so their runs start late; upgrade workers of release 0.4.0 or "
+    "older, run fewer workers with more slots, or give the nodes more CPU"
+)
+
+End = Callable[[RequestError], None]
+
+
+class Admission:
+    """The workers that one node has admitted or refused.
+
+    Attributes:
+        busy: returns the recent share of its time that the event loop was not idle.
+    """
+
+    def __init__(self, replica: Replica, dispatcher: Dispatcher, limit: NodeLimit) -> None:
+        self.busy: Callable[[], float] = lambda: 0.0
+        self._clock, self._dispatcher, self._limit = replica.clock, dispatcher, limit
+        self._unpaced: dict[Session, End] = {}
+        self._waiting: dict[str, int] = {}  # until when each refused instance is expected
+        self._refusing_since_ms = self._next_sweep_ms = 0
+        replica.alarms.add("workers_refused", self._alarms, leader_only=True)
+
+    @contextlib.contextmanager
+    def admit(self, session: Session, holder: str, end: End) -> Iterator[None]:
+        """Holds a place for a session. `end` is called if the session must yield it.
+
+        Raises:
+            RequestError: OVERLOADED, with the time to wait.
+        """
+        dispatcher, instance_id = self._dispatcher, session.instance_id
+        if not (dispatcher.holders.count(instance_id) or dispatcher.sessions.get(instance_id)):
+            if refusal := self._limit.refusal(holder):
+                raise self._defer(session, refusal)
+            if not session.reads_pace and not self._make_room(session):
+                raise self._defer(session, RequestError("OVERLOADED", _BUSY))
+        self._waiting.pop(instance_id, None)
+        if not session.reads_pace:
+            self._unpaced[session] = end
+        try:
+            with self._limit.count(holder):
+                yield
+        finally:
+            self._unpaced.pop(session, None)
+
+    def _make_room(self, session: Session) -> bool:
+        if len(self._unpaced) < UNPACED_MIN or self.busy() < BUSY_MAX:
+            return True
+        if not self._is_needed(session):
+            return False
+        some = random.sample(list(self._unpaced), min(CANDIDATES, len(self._unpaced)))
+        if not (idle := list(filter(self._is_idle, some))):
+            return False
+        other = min(idle, key=lambda each: (self._is_needed(each), each.turn))
+        self._dispatcher.sessions.detach(other)
+        self._unpaced.pop(other)(self._defer(other, RequestError("OVERLOADED", _BUSY)))
+        return True
+
+    def _is_needed(self, session: Session) -> bool:
+        dispatcher = self._dispatcher
+        return dispatcher.paces.has_imminent_runs(session) and dispatcher.sessions.is_first(session)
+
+    def _is_idle(self, session: Session) -> bool:
+        return (
+            session.free() > 0
+            and self._clock.elapsed_ms() - session.assigned_ms[1] > IDLE_AFTER_MS
+            and not self._dispatcher.holders.count(session.instance_id)
+            and not self._dispatcher.sessions.expects_runs(session)
+        )
+
+    def _defer(self, session: Session, refusal: RequestError) -> RequestError:
+        """Adds a delay to a refusal. It includes jitter, because workers obey it exactly."""
+        now_ms, waiting = self._clock.elapsed_ms(), self._count_waiting()
+        if not waiting:
+            self._refusing_since_ms = now_ms
+        longest_ms = min(2 * RETRY_MS_MIN + 1_000 * waiting // RETRIES_PER_S, RETRY_MS_MAX)
+        delay_ms = random.randint(longest_ms // 2, longest_ms)  # noqa: S311 - jitter
+        self._waiting[session.instance_id] = now_ms + delay_ms + LATE_MS
+        self._dispatcher.sessions.returns.expect(session, delay_ms)
+        refusal.detail = {**refusal.detail, RETRY_AFTER_MS: str(delay_ms)}
+        return refusal
+
+    def _count_waiting(self) -> int:
+        if (now_ms := self._clock.elapsed_ms()) >= self._next_sweep_ms:
+            self._next_sweep_ms = now_ms + RETRY_MS_MIN
+            self._waiting = {key: due for key, due in self._waiting.items() if due > now_ms}
+        return len(self._waiting)
+
+    def _alarms(self) -> list[str]:
+        has_lasted = self._clock.elapsed_ms() - self._refusing_since_ms >= ALARM_AFTER_MS
+        return [_ALARM] if self._count_waiting() and has_lasted else []
+
+    async def metrics(self) -> list[Metric]:
+        text = "Refused workers that wait to try again (leader only)."
+        return [GaugeMetricFamily("tocsin_workers_refused", text, self._count_waiting())]

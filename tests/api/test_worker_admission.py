@@ -1,0 +1,126 @@
+"""A leader that cannot serve every worker refuses newcomers, and keeps those that work."""
+
+import grpc
+import pytest
+from google.rpc import error_details_pb2, status_pb2
+
+from tests.support.access import end_of, greeting, teams  # noqa: F401
+from tests.support.api import until
+from tocsin.v1 import worker_pb2
+from tocsin_node.core import shares
+from tocsin_node.service.workers import admission, stream
+
+APPLIED = worker_pb2.COMPLETION_OUTCOME_APPLIED
+
+
+@pytest.fixture
+def busy(teams, monkeypatch):  # noqa: F811
+    """A cluster whose leader is too busy for a third unpaced worker."""
+    monkeypatch.setattr(admission, "UNPACED_MIN", 2)
+    for name in "QUIET_PULSES_MAX", "SILENT_PULSES_MAX":  # these workers send no heartbeats
+        monkeypatch.setattr(stream, name, 1_000)
+    teams.server.admission.busy = lambda: 1.0
+    return teams
+
+
+async def refused_ms(user, queue, name, **hello):
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await user.call("Session", hello=greeting(queue, instance_id=name, **hello))
+    assert caught.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+    details = caught.value.trailing_metadata()["grpc-status-details-bin"]
+    retry = error_details_pb2.RetryInfo()
+    assert any(each.Unpack(retry) for each in status_pb2.Status.FromString(details).details)
+    return retry.retry_delay.ToMilliseconds()
+
+
+async def idle_workers(user, count):
+    return [await user.work("idle", instance_id=f"idle-{n}") for n in range(count)]
+
+
+async def working(user, team):
+    await user.create(f"{team}/job")
+    await user.trigger(f"{team}/job")
+    session = await user.work(team, instance_id=team)
+    return session, await session.lease()
+
+
+async def test_the_delay_is_jittered_and_grows_with_the_refused(busy, monkeypatch):
+    monkeypatch.setattr(admission, "RETRIES_PER_S", 1)
+    _held = await idle_workers(busy.root, 2)
+
+    delays = [await refused_ms(busy.root, "red", f"new-{n}") for n in range(60)]
+
+    assert 1_000 <= delays[0] <= 2_000
+    assert all(20_000 <= each <= 40_000 for each in delays[-5:])
+    assert len(set(delays[-5:])) > 1
+    assert len(await busy.admin.list_workers()) == 2
+
+
+async def test_load_refuses_neither_a_paced_worker_nor_one_that_reconnects(busy):
+    _held = await idle_workers(busy.root, 2)
+
+    assert (await busy.root.work("red", reads_pace=True)).welcome.term
+    assert (await busy.root.work("idle", instance_id="idle-0")).welcome.term
+
+
+@pytest.mark.parametrize("limit", [2, 100])
+async def test_a_worker_with_leases_is_always_admitted(busy, limit):
+    sessions = busy.server.group.replica.local_limits[shares.WORKER_SESSIONS]
+    sessions.limit = limit
+    session, lease = await working(busy.root, "red")
+    session.stream.cancel()
+    await until(lambda: not sessions.held.total)
+    _held = await idle_workers(busy.root, 2)
+    await refused_ms(busy.root, "idle", "not-the-holder", held=[lease])
+
+    again = await busy.root.work("red", instance_id="red", held=[lease])
+
+    assert [each.lease for each in again.welcome.kept] == [lease]
+
+
+async def test_only_an_idle_worker_yields_to_a_queue_with_runs(busy, monkeypatch):
+    monkeypatch.setattr(admission, "IDLE_AFTER_MS", -1)
+    await busy.policy("green", ["green"])
+    red, red_lease = await working(busy.root, "red")
+    [idle] = await idle_workers(busy.root, 1)
+    for team in "blue", "green":
+        await busy.root.create(f"{team}/job")
+        await busy.root.trigger(f"{team}/job")
+    await refused_ms(busy.root, "other", "unneeded")
+    await until(lambda: "green" in busy.server.group.dispatcher.paces._imminent)
+
+    blue = await busy.root.work("blue", instance_id="blue")
+
+    assert (await blue.lease()).run.startswith("blue/job/")
+    assert await end_of(idle.stream) == "OVERLOADED"
+    await refused_ms(busy.root, "green", "green")
+    assert await red.report(seq=1, items=[{"lease": red_lease, "result": b""}]) == APPLIED
+
+
+async def test_the_alarm_and_metric_last_while_workers_wait(busy, monkeypatch):
+    async def shown():
+        [metric] = await busy.server.admission.metrics()
+        alarms = (await busy.admin.cluster_status()).alarms
+        return metric.samples[0].value, any("upgrade workers" in each for each in alarms)
+
+    _held = await idle_workers(busy.root, 2)
+    await refused_ms(busy.root, "red", "late")
+    assert await shown() == (1, False)
+    monkeypatch.setattr(admission, "ALARM_AFTER_MS", 0)
+    assert await shown() == (1, True)
+
+    busy.server.admission.busy = lambda: 0.1
+    _late = await busy.root.work("red", instance_id="late")
+
+    assert await shown() == (0, False)
+
+
+async def test_the_status_counts_each_visible_worker_once(busy):
+    _held = [
+        await busy.root.work("w", instance_id=str(n), queues=queues, reads_pace=True)
+        for n, queues in enumerate((["red"], ["red"], ["red", "blue"], ["other"]))
+    ]
+    user = await busy.user("worker:red", "worker:blue")
+
+    assert (await user.call("GetStatus")).worker_count == 3
+    assert (await busy.root.call("GetStatus")).worker_count == 4
