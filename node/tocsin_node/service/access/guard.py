@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
@@ -26,12 +27,14 @@ from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.access.redaction import redact
+from tocsin_node.service.access.streams import OpenStreams
 from tocsin_node.service.access.tokens import Verifier, bearer_hash, invalid_token
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method, Route
 from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
+RECHECK_MS = 30_000  # an open stream's token is checked this often even if nothing has changed
 # After this long without contact with a leader, a node stops trusting its own copy of the tokens,
 # because they may have been revoked meanwhile. Root tokens still work.
 OUT_OF_TOUCH_MS = 60_000
@@ -91,7 +94,7 @@ class Guard:
         self._failures = Counter[str]()  # failed calls since the last `_tick`, by address
         self._denials = 0  # denied calls since the last `_tick`
         self._public = Counter[str]()  # Calls without a token since the last `_tick`, by address.
-        self._streams: dict[asyncio.Timeout, CallContext] = {}
+        self._streams = OpenStreams(self._valid_until_ms)
         self._stream_counts = Counter[tuple[str, str]]()
         self._used: set[str] = set()  # ids of the tokens accepted since the last `take_used`
         self._timer: asyncio.TimerHandle | None = None
@@ -108,12 +111,12 @@ class Guard:
     def set_admins(self, hashes: Iterable[bytes]) -> None:
         """Replaces the root tokens. This ends the sessions and streams of any removed token."""
         self._verifier = Verifier(hashes)
-        self._check_streams()
+        self._streams.check()
 
     def take_used(self) -> list[str]:
         """Returns the ids of the tokens that made a call or had a stream since the last call."""
         used, self._used = self._used, set()
-        return list(used)
+        return list(used | self._streams.token_ids())
 
     async def authenticate(self, method: Method, context: CallContext) -> None:
         """Checks the call's token and sets `context.caller`. Runs before the request is decoded."""
@@ -206,15 +209,14 @@ class Guard:
         interrupt = asyncio.timeout(None)
         try:
             async with interrupt:
-                self._streams[interrupt] = context
-                yield
+                with self._streams.watch(context.authorization, context.caller, interrupt):
+                    yield
         except TimeoutError:
             if not interrupt.expired():
                 raise
             message = "the stream's token or roles changed, or cannot be confirmed; reconnect"
             raise RequestError("ACCESS_CHANGED", message) from None
         finally:
-            self._streams.pop(interrupt, None)
             self._stream_counts[key] -= 1
             if not self._stream_counts[key]:
                 del self._stream_counts[key]
@@ -342,31 +344,24 @@ class Guard:
         self._failures, self._denials = Counter(), 0
         self._public.clear()
         self._tick_time_ms = self._replica.clock.now_ms()
-        self._note_touch()
-        self._check_streams()
+        self._streams.check(self._tick_time_ms if self._note_touch() else math.inf)
 
     def _on_changes(self, changes: Changes) -> None:
         if changes.restored or changes.state.access.changed_index == changes.index:
-            self._check_streams()
+            self._streams.check()
 
-    def _check_streams(self) -> None:
-        # Caches, per token and roles, whether the access is unchanged. Many workers share one
-        # token, so this saves most of the checks.
-        verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}
-        for interrupt, context in list(self._streams.items()):
-            key = context.authorization, context.caller.roles, context.caller.index
-            if key not in verdicts:
-                verdicts[key] = self._is_unchanged(context)
-            if not verdicts[key]:
-                del self._streams[interrupt]
-                interrupt.reschedule(0)
-
-    def _is_unchanged(self, context: CallContext) -> bool:
-        state, caller = self._replica.state, context.caller
+    def _valid_until_ms(self, authorization: str, caller: Caller) -> float | None:
+        """Until when a stream's access holds if no rule changes. None if it has changed already."""
+        state = self._replica.state
         if not self._configured:
-            return not state.access.enabled
+            return None if state.access.enabled else math.inf
         if not self._trusts(caller):
-            return False
+            return None
         if state.index < caller.index:  # The leader accepted a token that is not applied here yet.
-            return True
-        return self._local_caller(bearer_hash(context.authorization)) == caller
+            return 0
+        if self._local_caller(bearer_hash(authorization)) != caller:
+            return None
+        access, token_id = state.access, caller.token_id
+        token = access.sign_ins.sessions.get(token_id) or access.tokens.get(token_id)
+        until_ms = self._tick_time_ms + RECHECK_MS
+        return min(token.expire_time_ms or until_ms, until_ms) if token else until_ms
