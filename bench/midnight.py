@@ -76,9 +76,9 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
     )
 
 
-async def store(company: Company, count: int, queue: str, due_s: int) -> None:
-    due = datetime.fromtimestamp(due_s, UTC)
-    nightly = (Cron(f"{due.second} {due.minute} {due.hour} * * *"),)
+async def store(company: Company, count: int, queue: str, *times_s: int) -> None:
+    times = (datetime.fromtimestamp(each, UTC) for each in times_s)
+    nightly = tuple(Cron(f"{due.second} {due.minute} {due.hour} * * *") for due in times)
     teams = (f"t{number * company.teams // count}" for number in range(count))
     jobs = [
         Job(

@@ -20,6 +20,7 @@ async def main(path: Path) -> None:
     publish(counts, path.with_suffix(".counts"))
     gc.set_threshold(50_000, 1, 10**9)  # a full collection would stall every worker at once
     kind = Paced if plan["paced"] else Scripted
+    kind.echo = plan["echo"]
     loop = asyncio.get_running_loop()
     began = loop.time()
     async with asyncio.TaskGroup() as tasks:

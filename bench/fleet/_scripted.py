@@ -31,6 +31,7 @@ class Scripted:
     """One worker. With a single endpoint, that is a load balancer and the only way to the nodes."""
 
     ping_s = 10.0
+    echo = False  # each result is the name of its run
 
     def __init__(self, hello: worker_pb2.Hello, token: str, endpoints: Sequence[str]) -> None:
         self._hello, self._token, self._endpoints = hello, token, endpoints
@@ -358,6 +359,8 @@ class Scripted:
         frame = worker_pb2.Completions(seq=self._report_seq, credit=self._credit())
         frame.successes.runs.extend(run for run, _ in leases)
         frame.successes.fencing_tokens.extend(token for _, token in leases)
+        if self.echo:
+            frame.successes.results.extend(run.encode() for run, _ in leases)
         self._send(completions=frame)
 
     def _credit(self) -> worker_pb2.Credit:

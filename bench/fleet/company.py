@@ -128,6 +128,7 @@ class Company:
         slots: int = 8,
         paced: bool = True,
         hosts: bool = False,
+        echo: bool = False,
         real: bool = False,
         handler: str = "work",
         per_s: float = 0.0,
@@ -138,6 +139,7 @@ class Company:
         Args:
             paced: False for workers of release 0.4.0, which a cluster of that release always gets.
             hosts: scripted workers join the roster.
+            echo: scripted workers return the name of each run as its result.
             real: each is a process with the worker library, and offers only `handler`.
             per_s: how fast scripted workers arrive. Default: as fast as the leader answers.
         """
@@ -145,7 +147,7 @@ class Company:
         teams = [(first_team + number) % self.teams for number in range(count)]
         workers = [(f"w{next(self._numbers)}", queue or f"t{n}", self._tokens[n]) for n in teams]
         processes = count if real else -(-count // PER_PROCESS)
-        plan = {"slots": slots, "paced": paced, "hosts": hosts, "handler": handler}
+        plan = {"slots": slots, "paced": paced, "hosts": hosts, "handler": handler, "echo": echo}
         plan["endpoints"] = list(endpoints or self.admin.endpoints.values())
         fleet = Fleet(self, count, [name for name, *_ in workers[:processes]])
         for number, name in enumerate(fleet.names):

@@ -211,6 +211,7 @@ class Server:
         self._services = Services(self.group, self._queue)
         self._services.cluster.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
+        self._services.cluster.archive = self.group.archive
         self._services.cluster.shards = self.shards.lifecycle.members
         self._services.cluster.record_backup = self.shards.activity.backup
         self._services.queues.sharing = self.shards.queues
@@ -220,6 +221,7 @@ class Server:
         self.admission = self._services.workers.admission
         if self.metrics is not None:
             self.metrics.export_while_leading(self.admission.metrics, every_s=1.0)
+            self.metrics.archive_status = self.group.archive.status
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
             series = partial(expiry.series, self.group.replica)

@@ -141,10 +141,11 @@ class _Archives:
                 # Jobs still fire, so the last moments may not have been written.
                 now_ms = self._sim.history.now_ms
                 coverage.gaps.append((min(state.time_ms + 1, now_ms - 1_000), now_ms))
-                self._compare_runs(sql, state, team, coverage, where, results, restores_ms)
-                self._compare_definitions(sql, state, team, coverage, where)
+                seen = sql, state, team, coverage, where
+                self._compare_runs(*seen, results=results, restores_ms=restores_ms)
+                self._compare_definitions(*seen)
 
-    def _compare_runs(self, sql, state, team, coverage, where, results, restores_ms):
+    def _compare_runs(self, sql, state, team, coverage, where, *, results, restores_ms):
         def era(run):
             return sum(time_ms <= run.end_time_ms for time_ms in restores_ms)
 

@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 
 from tocsin.diagnostics import DiskProbe
 from tocsin.v1 import cluster_pb2
+from tocsin_node.archive.archive import Archive
+from tocsin_node.core import schemas
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.host_checks import probe_disk
@@ -26,10 +28,11 @@ PROBE_WITHIN_S = 2.0  # shorter than a client's timeout for one try of the call
 
 
 class DiagnosticMethods:
-    """The diagnostic RPC of `ClusterService`. The server sets `certificates` and `root_admins`."""
+    """The diagnostic RPC of `ClusterService`. The server sets its public attributes."""
 
     certificates: NodeCertificates | None = None
     root_admins: RootAdmins | None = None
+    archive: Archive | None = None
     _replica: Replica
     _disk_probe: asyncio.Task[DiskProbe] | None = None
 
@@ -58,6 +61,13 @@ class DiagnosticMethods:
         response.records_backups = expiry.records_backups(replica.state)
         if backup_ms := replica.state.backup_time_ms:
             response.backup_age.FromMilliseconds(max(replica.clock.now_ms() - backup_ms, 0))
+        if self.archive is not None and replica.state.schema >= schemas.ARCHIVE:
+            status, shown = self.archive.status(), response.archive
+            shown.enabled, shown.gap_count = status.is_on, status.gap_count
+            shown.size_bytes = status.size_bytes
+            shown.max_size_bytes = replica.config.archive.size_bytes
+            shown.reach.FromMilliseconds(status.reach_ms)
+            shown.lag.FromMilliseconds(status.lag_ms)
         if request.probe:
             await self._add_expiring_tokens(response)
             disk, faults, web_faults = await asyncio.gather(
