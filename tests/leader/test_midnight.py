@@ -1,13 +1,14 @@
 """Punctual work does not wait behind a large amount of other work."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 from tests.support.leader import JOB, T0_MS, Node, freeze, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, Overlap, Schedule, ScheduleKind
-from tocsin_node.leader.dispatch import dispatcher
+from tocsin_node.leader.dispatch import dispatcher, placement
 from tocsin_node.leader.dispatch.placement import Placement
 
 DUE_MS = T0_MS + 60_000
@@ -68,7 +69,7 @@ async def test_a_new_leader_dispatches_before_it_has_loaded_the_runs_for_later(m
         ready = await node.trigger()
         await node.depose()
         monkeypatch.setattr(Placement, "place", slowly)
-        monkeypatch.setattr(dispatcher, "LATER_STEP", 5, raising=False)
+        monkeypatch.setattr(dispatcher, "LATER_STEP", 5)
         node.elect()
         worker = node.worker()
         await worker.greet()
@@ -77,3 +78,25 @@ async def test_a_new_leader_dispatches_before_it_has_loaded_the_runs_for_later(m
         await node.cancel(cancelled)
         await until(lambda: all(map(node.dispatcher.knows, later)))
         assert not node.dispatcher.knows(cancelled)
+
+
+@virtual
+async def test_a_herd_reaches_a_few_workers_at_a_time_and_a_frequent_job_goes_ahead(monkeypatch):
+    monkeypatch.setattr(placement, "BACKLOG_MIN", 10)
+    monkeypatch.setattr(dispatcher, "BATCHES_IN_FLIGHT_MAX", 1)
+    teams = [f"t{number}" for number in range(80)]
+    async with Node() as node:
+        for team in (*teams, "tick"):
+            await node.create(f"{team}/job", queue=team, overlap=Overlap.ALLOW)
+        workers = [node.worker(worker_id=team, queues=[team]) for team in (*teams, "tick")]
+        await asyncio.gather(*(worker.greet() for worker in workers))
+        await node.trigger("tick/job")
+        await workers[-1].take()
+        await asyncio.sleep(0.5)
+        await node.replica.execute_many(
+            [c.TriggerJob(node.request(), f"{team}/job", None) for team in (*teams, "tick")]
+        )
+        tokens = [(await worker.take())[0].lease.fencing_token for worker in workers]
+    assert max(Counter(tokens).values()) <= 25
+    assert tokens[-1] in sorted(set(tokens))[:2]
+    assert tokens[:-1] == sorted(tokens[:-1])

@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.rules.sharding import anchors
-from tocsin_node.leader.dispatch.sessions import WorkerInfo
+from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.planning import pause_causes
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert, status
@@ -81,7 +81,7 @@ class QueueService(ServiceBase):
     """
 
     def __init__(
-        self, replica: Replica, slices: Slices, *, workers: Callable[[], Sequence[WorkerInfo]]
+        self, replica: Replica, slices: Slices, *, workers: Callable[[], Sequence[Session]]
     ) -> None:
         super().__init__(replica)
         self._slices = slices

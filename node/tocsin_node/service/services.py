@@ -63,7 +63,7 @@ class Services:
         )
         self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
         self.workers = WorkerService(replica, dispatcher, group.leases)
-        self.queues = QueueService(replica, slices, workers=dispatcher.workers)
+        self.queues = QueueService(replica, slices, workers=lambda: list(dispatcher.sessions))
         self.usage = UsageService(replica, slices)
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.access = AccessService(replica, slices)

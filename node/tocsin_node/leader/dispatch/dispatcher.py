@@ -113,6 +113,8 @@ class Dispatcher(LeaderLoop):
         """Lets a worker that was quiet or resting get runs again."""
         if session.prompted:
             self._placement.prompts.answered(session)
+            if session.offer is not None:
+                self._placement.ready.crowd.urgent[session.offer] = None
             self._wake.set()
         session.quiet = session.resting = session.prompted = False
         self.sessions.reconsider(session)

@@ -45,12 +45,14 @@ class Holders:
     def not_held(self, names: Sequence[str]) -> Iterator[str]:
         return filterfalse(self._holder_of.__contains__, names)
 
-    def processes(self) -> Iterator[tuple[str, str, int]]:
-        """Yields the worker id, instance id and number of leases of each holder."""
-        for instance_id, held in self._held.items():
-            run = self._replica.state.runs.get(next(iter(held)))
-            if run is not None and run.lease is not None:
-                yield run.lease.worker_id, instance_id, len(held)
+    def processes(self) -> Iterator[str]:
+        """The instance id of each holder."""
+        return iter(self._held)
+
+    def worker_id(self, instance_id: str) -> str:
+        """The worker id of a process, or "" if it holds no lease."""
+        run = self._replica.state.runs.get(next(iter(self._held.get(instance_id, ())), ""))
+        return "" if run is None or run.lease is None else run.lease.worker_id
 
     def add(self, instance_id: str, names: Sequence[str]) -> None:
         holder_of, runs = self._holder_of, self._replica.state.runs

@@ -352,8 +352,8 @@ class Placement:
         """
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
-        turns = []
-        for offer in list(ready.candidates):
+        turns, served = [], dict[Offer, None]()
+        for offer in ready.crowd.next_offers():
             if (found := sessions.least_loaded(offer)) is None:
                 del ready.candidates[offer]
             else:
@@ -375,14 +375,17 @@ class Placement:
                 left -= taken
                 batches[session] = batch
                 sessions.end_turn(session)
+            if taken or session.prompted:
+                served[offer] = None
             if (taken or session.prompted) and (found := sessions.least_loaded(offer)) is not None:
                 heapreplace(turns, (False, found, offer))
             elif taken or ready.skips_left > 0:
                 del ready.candidates[heappop(turns)[2]]
             else:
                 self._interrupted.add(heappop(turns)[2])
-            if time_slice.expired():
+            if (backlog and ready.crowd.begins(served)) or time_slice.expired():
                 break
+        ready.crowd.end_pass(served)
         return list(batches.values())
 
     def _waits(self, session: Session, load: float, offer: Offer) -> bool:
@@ -468,6 +471,7 @@ class Placement:
                 batch = batches.setdefault(session, Batch(session))
                 ticket = Ticket(0, 0, run, name, namespace, spec, 0, place=GRANTING)
                 self._tickets[run] = ticket
+                self.ready.pool_of(spec).due_time_ms = self._replica.clock.now_ms()
                 batch.tickets.append(ticket)
                 self.capacity.reserve_run(ticket, batch.reserved)
                 for scope in filter(self.capacity.has_limits, scopes):

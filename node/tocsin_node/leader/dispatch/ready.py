@@ -30,9 +30,11 @@ import msgspec
 
 from tocsin_node.core.model import Cause, JobSpec, Origin, Scope, ScopeKind
 from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.leader.dispatch.crowd import Crowd
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
+FREQUENT_MS = 300_000  # a run that is due this soon after the previous one is urgent in a `Crowd`
 SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
 # When a run stops being ready, its `Ticket` is left in the heaps and skipped later. The heaps are
 # rebuilt once such tickets outnumber those of ready runs by this many.
@@ -133,6 +135,7 @@ class Pool:
     keys: list[Key] = field(default_factory=list)
     levels: dict[int, _Level] = field(default_factory=dict)
     unserved: list[Ticket] = field(default_factory=list)  # the runs, if no worker can take them
+    due_time_ms: int = 0  # of the last run that was first in line when it arrived
 
     @property
     def offers(self) -> frozenset[Offer]:
@@ -204,6 +207,7 @@ class ReadyOrder:
         self._room = room
         self._has_limits = has_limits
         self.candidates: dict[Offer, None] = {}
+        self.crowd = Crowd(self.candidates)
         self.outdated = False
         self.skips_left = SKIPS_MAX
         self.closed: set[Scope] = set()
@@ -379,6 +383,9 @@ class ReadyOrder:
                 continue
             heappush(queue.tickets, ticket)
             if queue.tickets[0] is ticket and level.turns and level.turns[0][1] is queue:
+                if 0 < ticket.due_time_ms - pool.due_time_ms <= FREQUENT_MS:
+                    self.crowd.urgent.update(dict.fromkeys(level.watchers))
+                pool.due_time_ms = ticket.due_time_ms
                 self._notify(level)
 
     def _add_queue(self, level: _Level, namespace: str) -> ReadyQueue:

@@ -329,7 +329,7 @@ class Sessions:
 
     def expects_runs(self, session: Session) -> bool:
         """Whether a grant to the session is in flight, or the dispatcher will soon consider it."""
-        is_candidate = session.offer in self._ready.candidates
+        is_candidate = session.offer in self._ready.candidates and not self._ready.crowd.is_active
         return session.granting > 0 or (is_candidate and session.free() > 0)
 
     def end_turn(self, session: Session) -> None:
@@ -400,13 +400,9 @@ class Sessions:
         connected = [session for fleet in fleets for session in fleet.ranks]
         return connected + self.returns.serving(queue, handler)
 
-    def workers(
-        self, after: tuple[str, str] = ("", ""), most: int | None = None
-    ) -> list[WorkerInfo]:
-        """One page of the connected workers, ordered by worker id and instance id."""
-        by_ids = {(one.worker_id, one.instance_id): one for one in self._sessions.values()}
-        following = sorted(ids for ids in by_ids if ids > after)
-        return [self.info(by_ids[ids]) for ids in following[:most]]
+    def workers(self) -> list[WorkerInfo]:
+        """All connected workers, sorted. This is too slow for the event loop of a large fleet."""
+        return sorted(map(self.info, self), key=lambda each: (each.worker_id, each.instance_id))
 
     def info(self, session: Session) -> WorkerInfo:
         """The current status of a connected worker."""
@@ -425,9 +421,9 @@ class Sessions:
             session.stuck,
         )
 
-    def lost(self) -> list[tuple[str, str, int]]:
-        """Lists disconnected workers that hold leases, as (worker id, instance id, lease count)."""
-        return sorted(each for each in self._holders.processes() if each[1] not in self._sessions)
+    def lost(self) -> list[str]:
+        """The instance ids of the disconnected workers that hold leases."""
+        return list(itertools.filterfalse(self._sessions.__contains__, self._holders.processes()))
 
 
 def _offer_names(session: Session) -> tuple[frozenset[str], frozenset[str], frozenset[str]]:

@@ -67,7 +67,7 @@ async def list_hosts(
 ) -> worker_pb2.ListHostsResponse:
     faults, most = Violations(), admission.PAGE_SIZE_MAX
     size = admission.page_size(request.page_size, faults, default=most, most=most)
-    _check_queue(request.queue, faults)
+    check_queue(request.queue, faults)
     faults.refuse_if_any()
     parameters = "ListHosts", request.queue
     position = decode_token(request.page_token, *parameters)
@@ -75,13 +75,15 @@ async def list_hosts(
     roster, queues = replica.state.roster, context.caller.visible_queues(replica.state.access)
     name, _, queue = ("" if position is None else position[1]).partition(" ")
     after, found = (name, queue), list[tuple[str, str]]()
-    async for part in TimeSlice(replica.clock).parts(list(roster.hosts)):
+    pace = TimeSlice(replica.clock)
+    async for part in pace.parts(list(roster.hosts)):
         for queue, name in part:
             is_wanted = request.queue in ("", queue) and (queues is None or queue in queues)
             if is_wanted and (name, queue) > after:
                 heapq.heappush(found, (name, queue))
     response, page = worker_pb2.ListHostsResponse(), Page(size)
     while found:
+        await pace.pause_if_expired()
         name, queue = heapq.heappop(found)
         if (host := roster.hosts.get((queue, name))) is None:
             continue
@@ -111,7 +113,7 @@ async def remove_host(
     faults, name = Violations(), request.name
     if not CHILD_NAME.fullmatch(name):
         faults.expected("name", name, CHILD_NAME_ALLOWED)
-    _check_queue(request.queue, faults)
+    check_queue(request.queue, faults)
     admission.request_id(request.request_id, faults)
     faults.refuse_if_any()
     body = digest("RemoveHost", name, request.queue)
@@ -129,6 +131,6 @@ async def remove_host(
     sessions.on_hosts()
 
 
-def _check_queue(queue: str, faults: Violations) -> None:
+def check_queue(queue: str, faults: Violations) -> None:
     if queue and not admission.NAME_PART.fullmatch(queue):
         faults.expected("queue", queue, admission.QUEUE_ALLOWED)

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Container
+from collections.abc import AsyncIterable
 
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import shares
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
-from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.leader.leases import Leases
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SharedSlice
-from tocsin_node.service import _convert
-from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit
-from tocsin_node.service.workers import _hosts
+from tocsin_node.service.workers import _hosts, _listing
 from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
     drained,
@@ -37,8 +34,6 @@ REDIRECT_RETRY_MS = 50
 
 SESSIONS_MAX = 10_000
 DRAIN_REASON_LENGTH_MAX = 256
-
-_BETWEEN = "\0"  # separates the worker id and instance id in a page token; neither contains it
 
 
 class WorkerService:
@@ -73,42 +68,7 @@ class WorkerService:
     async def ListWorkers(  # noqa: N802
         self, request: worker_pb2.ListWorkersRequest, context: CallContext
     ) -> worker_pb2.ListWorkersResponse:
-        faults = Violations()
-        most = admission.PAGE_SIZE_MAX
-        size = admission.page_size(request.page_size, faults, default=most, most=most)
-        faults.refuse_if_any()
-        parameters = ("ListWorkers", str(request.with_lost))
-        position = decode_token(request.page_token, *parameters)
-        name, _, instance = ("" if position is None else position[1]).partition(_BETWEEN)
-        after = (name, instance)
-        queues = context.caller.visible_queues(self.replica.state.access)
-        found = self.dispatcher.sessions.workers(after, size + 1 if queues is None else None)
-        if queues is not None:
-            found = [each for each in found if not queues.isdisjoint(each.queues)][: size + 1]
-        each_host = self.replica.state.links.each_host_queues
-        workers = [_proto_worker(each, each_host) for each in found]
-        if request.with_lost:
-            for worker_id, instance_id, busy in self.dispatcher.sessions.lost():
-                if (worker_id, instance_id) > after and (
-                    queues is None
-                    or any(map(context.caller.sees, self.dispatcher.holders.held_by(instance_id)))
-                ):
-                    workers.append(
-                        worker_pb2.Worker(
-                            worker_id=worker_id, instance_id=instance_id, busy=busy, lost=True
-                        )
-                    )
-            workers.sort(key=lambda worker: (worker.worker_id, worker.instance_id))
-        response = worker_pb2.ListWorkersResponse()
-        page = Page(size)
-        for worker in workers:
-            if not page.takes(worker.ByteSize()):
-                last = response.workers[-1]
-                place = f"{last.worker_id}{_BETWEEN}{last.instance_id}"
-                response.next_page_token = encode_token((0, place), *parameters)
-                break
-            response.workers.append(worker)
-        return response
+        return await _listing.list_workers(self.replica, self.dispatcher, request, context)
 
     async def DrainWorker(  # noqa: N802
         self, request: worker_pb2.DrainWorkerRequest, context: CallContext
@@ -132,7 +92,7 @@ class WorkerService:
             reason=reason,
             deadline_ms=deadline_ms,
         )
-        return worker_pb2.DrainWorkerResponse(workers=map(_proto_worker, workers))
+        return worker_pb2.DrainWorkerResponse(workers=map(_listing.worker_proto, workers))
 
     async def ListHosts(  # noqa: N802
         self, request: worker_pb2.ListHostsRequest, context: CallContext
@@ -161,23 +121,3 @@ class WorkerService:
         else:
             frame.redirect.retry_after.FromMilliseconds(REDIRECT_RETRY_MS)
         return frame
-
-
-def _proto_worker(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> worker_pb2.Worker:
-    proto = worker_pb2.Worker(
-        worker_id=worker.worker_id,
-        instance_id=worker.instance_id,
-        queues=worker.queues,
-        handlers=worker.handlers,
-        slots=worker.slots,
-        busy=worker.busy,
-        stuck=worker.stuck,
-        draining=worker.draining,
-        sdk=worker.sdk,
-        labels=dict(worker.labels),
-        host=worker.host,
-    )
-    if not worker.host:
-        proto.left_out_queues.extend(each for each in worker.queues if each in each_host_queues)
-    _convert.put_time(proto.last_heartbeat_time, worker.last_heartbeat_time_ms)
-    return proto

@@ -1,0 +1,60 @@
+"""Serves a few offers at a time when runs are ready for very many.
+
+At midnight, thousands of teams' workers can all take runs. If they got them at once, their replies
+would queue for seconds, and they would suspect the leader and dial again. So the offers wait here
+instead, in order of arrival, where waiting costs nothing and urgent ones can go ahead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import islice
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from tocsin_node.leader.dispatch.ready import Offer
+
+OFFERS_PER_PASS = 12  # and as many urgent ones, so neither kind starves
+
+
+class Crowd:
+    """Chooses which of the `candidates` one pass of the dispatcher considers.
+
+    Attributes:
+        is_active: whether offers wait for their turn. Otherwise each pass considers all.
+        urgent: offers that have a frequent job's run, or a worker that has answered a prompt.
+    """
+
+    def __init__(self, candidates: dict[Offer, None]) -> None:
+        self._candidates = candidates
+        self.is_active = False
+        self.urgent: dict[Offer, None] = {}
+
+    def next_offers(self) -> list[Offer]:
+        if not self.is_active:
+            return list(self._candidates)
+        offers = dict.fromkeys(islice(self._candidates, OFFERS_PER_PASS))
+        for offer in list(islice(self.urgent, OFFERS_PER_PASS)):
+            if offer in self._candidates:
+                offers[offer] = None
+            else:
+                del self.urgent[offer]
+        return list(offers)
+
+    def begins(self, served: Collection[Offer]) -> bool:
+        """Whether a pass over all offers has served so many that the others must wait."""
+        if self.is_active or min(len(served), len(self._candidates)) < OFFERS_PER_PASS:
+            return False
+        self.is_active = True
+        return True
+
+    def end_pass(self, served: Collection[Offer]) -> None:
+        """Puts the offers that had a turn last."""
+        self.is_active &= len(self._candidates) >= OFFERS_PER_PASS
+        if not self.is_active:
+            self.urgent.clear()
+            return
+        for offer in served:
+            self.urgent.pop(offer, None)
+            if offer in self._candidates:
+                self._candidates[offer] = self._candidates.pop(offer)

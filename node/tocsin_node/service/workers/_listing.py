@@ -1,0 +1,93 @@
+"""Lists the workers of this leader, a page at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from heapq import heappop, heappush
+
+from tocsin.v1 import worker_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.sessions import WorkerInfo
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service import _convert
+from tocsin_node.service._pages import Page, decode_token, encode_token
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.workers._hosts import check_queue
+
+_BETWEEN = "\0"  # separates the worker id and instance id in a position; neither contains it
+
+
+async def list_workers(
+    replica: Replica,
+    dispatcher: Dispatcher,
+    request: worker_pb2.ListWorkersRequest,
+    context: CallContext,
+) -> worker_pb2.ListWorkersResponse:
+    faults, most, queue = Violations(), admission.PAGE_SIZE_MAX, request.queue
+    size = admission.page_size(request.page_size, faults, default=most, most=most)
+    check_queue(queue, faults)
+    faults.refuse_if_any()
+    # The queue is left out, so that a shard whose leader is older accepts the same tokens.
+    parameters = "ListWorkers", str(request.with_lost)
+    _, after = decode_token(request.page_token, *parameters) or (0, "")
+    sessions, holders, caller = dispatcher.sessions, dispatcher.holders, context.caller
+    visible, pace = caller.visible_queues(replica.state.access), TimeSlice(replica.clock)
+    # Both are copied before the first pause, so a worker that comes or goes is listed once.
+    connected, lost = list(sessions), sessions.lost() if request.with_lost and not queue else []
+    found: list[tuple[str, int]] = []  # a heap of positions, with the index in `connected` or -1
+    async for part in pace.parts(enumerate(connected)):
+        for index, each in part:
+            if (
+                (not queue or queue in each.queues)
+                and (visible is None or not visible.isdisjoint(each.queues))
+                and (position := each.worker_id + _BETWEEN + each.instance_id) > after
+            ):
+                heappush(found, (position, index))
+    for instance_id in lost:
+        await pace.pause_if_expired()
+        if (
+            (worker_id := holders.worker_id(instance_id))
+            and (position := worker_id + _BETWEEN + instance_id) > after
+            and (visible is None or any(map(caller.sees, holders.held_by(instance_id))))
+        ):
+            heappush(found, (position, -1))
+    response, page = worker_pb2.ListWorkersResponse(), Page(size)
+    while found:
+        await pace.pause_if_expired()
+        position, index = heappop(found)
+        if index < 0:
+            worker = worker_pb2.Worker(lost=True)
+            worker.worker_id, _, worker.instance_id = position.partition(_BETWEEN)
+            worker.busy = holders.count(worker.instance_id)
+        else:
+            each_host = replica.state.links.each_host_queues
+            worker = worker_proto(sessions.info(connected[index]), each_host)
+        if not page.takes(worker.ByteSize()):
+            response.next_page_token = encode_token((0, after), *parameters)
+            break
+        response.workers.append(worker)
+        after = position
+    return response
+
+
+def worker_proto(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> worker_pb2.Worker:
+    proto = worker_pb2.Worker(
+        worker_id=worker.worker_id,
+        instance_id=worker.instance_id,
+        queues=worker.queues,
+        handlers=worker.handlers,
+        slots=worker.slots,
+        busy=worker.busy,
+        stuck=worker.stuck,
+        draining=worker.draining,
+        sdk=worker.sdk,
+        labels=dict(worker.labels),
+        host=worker.host,
+    )
+    if not worker.host:
+        proto.left_out_queues.extend(each for each in worker.queues if each in each_host_queues)
+    _convert.put_time(proto.last_heartbeat_time, worker.last_heartbeat_time_ms)
+    return proto
