@@ -45,10 +45,6 @@ class Holders:
     def not_held(self, names: Sequence[str]) -> Iterator[str]:
         return filterfalse(self._holder_of.__contains__, names)
 
-    def processes(self) -> Iterator[str]:
-        """The instance id of each holder."""
-        return iter(self._held)
-
     def worker_id(self, instance_id: str) -> str:
         """The worker id of a process, or "" if it holds no lease."""
         run = self._replica.state.runs.get(next(iter(self._held.get(instance_id, ())), ""))

@@ -327,9 +327,10 @@ class Sessions:
         fleet = self._fleets.get(offer) if offer else None
         return fleet is None or next(iter(fleet.ranks)) is session
 
-    def expects_runs(self, session: Session) -> bool:
-        """Whether a grant to the session is in flight, or the dispatcher will soon consider it."""
-        is_candidate = session.offer in self._ready.candidates and not self._ready.crowd.is_active
+    def expects_runs(self, session: Session, *, soon: bool = True) -> bool:
+        """Whether a grant to the session is in flight, or the dispatcher will consider it."""
+        is_candidate = session.offer in self._ready.candidates
+        is_candidate &= not (soon and self._ready.crowd.is_active)
         return session.granting > 0 or (is_candidate and session.free() > 0)
 
     def end_turn(self, session: Session) -> None:
@@ -423,7 +424,7 @@ class Sessions:
 
     def lost(self) -> list[str]:
         """The instance ids of the disconnected workers that hold leases."""
-        return list(itertools.filterfalse(self._sessions.__contains__, self._holders.processes()))
+        return list(itertools.filterfalse(self._sessions.__contains__, self._holders))
 
 
 def _offer_names(session: Session) -> tuple[frozenset[str], frozenset[str], frozenset[str]]:

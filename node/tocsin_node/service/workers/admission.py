@@ -102,7 +102,7 @@ class Admission:
             session.free() > 0
             and self._clock.elapsed_ms() - session.assigned_ms[1] > IDLE_AFTER_MS
             and not self._dispatcher.holders.count(session.instance_id)
-            and not self._dispatcher.sessions.expects_runs(session)
+            and not self._dispatcher.sessions.expects_runs(session, soon=False)
         )
 
     def _defer(self, session: Session, refusal: RequestError) -> RequestError:
