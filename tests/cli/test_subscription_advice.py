@@ -93,7 +93,7 @@ async def test_doctor_warns_until_failures_are_heard():
         async def found():
             await cluster.advance("1m")
             groups = await client.list_stalls(notifications=True)
-            findings = list(_checks.notifications(groups))
+            findings = list(_checks.job_warnings("notifications", groups))
             assert all(each.level is _checks.Level.WARNING for each in findings)
             assert all(g.jobs[0] in f.message for g, f in zip(groups, findings, strict=True))
             return [(group.stall.kind, *group.jobs) for group in groups]

@@ -47,9 +47,11 @@ async def test_faults_of_a_running_cluster(tmp_path):
 
             await cluster.until(f"doctor reports {findings}", reported)
 
-        await expect()
+        await expect("warning backups cluster")
         async with cluster.client() as client:
             client.timeout = PATIENCE_S
+            await client.backup(tmp_path / "backup")
+            await expect()
             await client.create_job(Job(name="j", handler="h"))
             await expect("warning queues default")
             await client.trigger("j")

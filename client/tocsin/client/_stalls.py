@@ -27,6 +27,7 @@ class StallCalls(ServiceCalls):
         stale_ok: bool = False,
         notifications: bool = False,
         undone: bool = False,
+        short_leases: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -35,6 +36,8 @@ class StallCalls(ServiceCalls):
             notifications: Instead, list the failing jobs that no subscription watches, and the
                 subscriptions whose deliveries fail or have no worker.
             undone: Instead, list the jobs with an `unrepaired_count` or a `dropped_run_count`.
+            short_leases: Instead, list the jobs that have run for 5 minutes or more and have a
+                lease under 5 minutes. A brief outage of the cluster would stop their attempts.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -42,13 +45,20 @@ class StallCalls(ServiceCalls):
             ['queue default is paused']
         """
         request = job_pb2.ListStallsRequest(
-            parent=parent, stale_ok=stale_ok, notifications=notifications, undone=undone
+            parent=parent,
+            stale_ok=stale_ok,
+            notifications=notifications,
+            undone=undone,
+            short_leases=short_leases,
         )
         for _ in range(SCAN_TRIES):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
             if found.HasField("scan_time"):
-                # An older leader ignores `notifications` and `undone`, and returns its stalls.
-                kinds = UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
+                # An older leader ignores these options, and returns its stalls.
+                kinds: tuple[str, ...] = (
+                    UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
+                )
+                kinds = ("short_lease",) if short_leases else kinds
                 own = (g for g in found.groups if not kinds or g.stall.kind in kinds)
                 return [_convert.read(StallGroup, group) for group in own]
         raise Unavailable("the node is still looking for stalled jobs; try again")

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from tocsin._transport.channel import Router
 from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
+from tocsin.worker import _token_expiry
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._connection import HOME, RESTING_TICK, TICK
 from tocsin.worker._flow_control import StartWindow
@@ -141,13 +142,16 @@ class ShardSessions:
         """
         self._loop = asyncio.get_running_loop()
         asking = asyncio.create_task(self._ask_for_shards())
+        warning = asyncio.create_task(
+            _token_expiry.watch(self._pool.endpoints, lambda: self.welcomes > 0)
+        )
         try:
             await self.home.run()
             if self._tasks:
                 await asyncio.wait(self._tasks.values(), timeout=GOODBYE_WITHIN)
         finally:
             self._is_over = True
-            tasks = [asking, *self._tasks.values()]
+            tasks = [asking, warning, *self._tasks.values()]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

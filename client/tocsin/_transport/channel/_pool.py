@@ -203,6 +203,9 @@ class Pool:
     def is_unused(self) -> bool:
         return not self._links
 
+    def has_token(self) -> bool:
+        return bool(self._caller.token())
+
     def members(self) -> dict[str, str]:
         return {node: address for node, address in self.nodes.items() if node not in self._removed}
 

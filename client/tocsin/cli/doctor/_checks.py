@@ -338,14 +338,14 @@ def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Fin
     ] or [Finding("stalls", "cluster", "no other cause blocks a job")]
 
 
-def notifications(groups: Iterable[StallGroup]) -> Iterator[Finding]:
-    """Warns of failures that nobody would hear of."""
+def job_warnings(check: str, groups: Iterable[StallGroup]) -> Iterator[Finding]:
+    """Warns of each group, and names its jobs if the caller may see them."""
     for group in groups:
         more = group.job_count - len(group.jobs)
         names = ", ".join(group.jobs) + (f" and {more} more" if more else "")
         message = f"{group.stall.message} ({names if group.jobs else f'{more} in all'})"
         subject = group.stall.subject or "jobs"
-        yield Finding("notifications", subject, message, Level.WARNING, group.stall.fix)
+        yield Finding(check, subject, message, Level.WARNING, group.stall.fix)
 
 
 def undone(groups: Iterable[StallGroup]) -> Iterator[Finding]:

@@ -18,7 +18,7 @@ from tocsin.cli._bridge import check_host, checked_config, data_problems
 from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
-from tocsin.cli.doctor import _archive, _checks
+from tocsin.cli.doctor import _archive, _checks, _expiry
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.diagnostics import NodeDiagnostics, StateDigest
 from tocsin.errors import ApiError, NotAllowed
@@ -55,6 +55,8 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     file, leader = configured.credentials, health.leader
     yield from _checks.trust(reports, file.current().ca if file else None)
     yield from _checks.admins(reports)
+    yield from _expiry.tokens(reports, leader)
+    yield from _expiry.backups(reports)
     yield from _archive.archives(reports)
     yield from _checks.quorum(health)
     # Only a leader raises the log format, so without one an old format means nothing.
@@ -110,6 +112,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
         try:
             stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
             undone = client.list_stalls(undone=True)
+            exposed = client.list_stalls(short_leases=True)
         except ApiError as error:
             yield from _checks.queues(found, workers, ())
             yield from _checks.hosts(workers)
@@ -119,7 +122,8 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
     yield from (queues := _checks.queues(found, workers, unheard))
     yield from _checks.hosts(workers)
     yield from _checks.stalls(stalls, queues)
-    yield from _checks.notifications(unheard)
+    yield from _checks.job_warnings("notifications", unheard)
+    yield from _checks.job_warnings("leases", exposed)
     yield from _checks.undone(undone)
 
 

@@ -26,6 +26,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls import undone
+from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan
 from tocsin_node.service.stalls.unheard import UnheardScan
 from tocsin_node.service.stalls.updates import Update
@@ -47,6 +48,7 @@ class Stalls(ServiceBase):
         self._sweeps = sweeps
         self._serving = serving
         self._names = names
+        self._short_leases = ShortLeases(replica)
         self._scans = Scans(replica.clock)
         self.close, self.forget = self._scans.close, self._scans.forget
 
@@ -66,6 +68,8 @@ class Stalls(ServiceBase):
 
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
+            if request.short_leases:
+                return await self._short_leases.scan(caller, namespace, self._slices.begin())
             if request.undone:
                 pace = self._slices.begin()
                 return await undone.scan(self._replica.state, now_ms, caller, namespace, pace)
@@ -81,7 +85,7 @@ class Stalls(ServiceBase):
                 await time_slice.pause_if_expired()
             return survey.response()
 
-        options = request.stale_ok, request.notifications, request.undone
+        options = request.stale_ok, request.notifications, request.undone, request.short_leases
         key = namespace, caller.roles, caller.closed, options
         return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
 
