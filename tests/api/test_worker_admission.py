@@ -78,6 +78,27 @@ async def test_a_worker_with_leases_is_always_admitted(busy, limit):
     assert [each.lease for each in again.welcome.kept] == [lease]
 
 
+async def test_a_principal_at_its_limit_leaves_room_for_others(busy, monkeypatch):
+    monkeypatch.setattr(admission, "PER_PRINCIPAL_MAX", 1)
+    one, other = await busy.user("worker:red"), await busy.user("worker:red")
+    _held = await one.work("red")
+
+    await refused_ms(one, "red", "second", reads_pace=True)
+
+    assert (await other.work("red")).welcome.term
+
+
+async def test_workers_with_runs_pass_a_crowd_that_is_connecting(busy, monkeypatch):
+    monkeypatch.setattr(admission, "OPENING_MAX", 0)
+    await busy.root.create("red/job")
+    await busy.root.trigger("red/job")
+
+    await refused_ms(busy.root, "blue", "idle", reads_pace=True)
+
+    await until(lambda: busy.server.group.dispatcher.paces._imminent)
+    assert (await busy.root.work("red", reads_pace=True)).welcome.term
+
+
 async def test_only_an_idle_worker_yields_to_a_queue_with_runs(busy, monkeypatch):
     monkeypatch.setattr(admission, "IDLE_AFTER_MS", -1)
     await busy.policy("green", ["green"])

@@ -1,6 +1,6 @@
 """Decides which workers get a session when the leader cannot serve them all.
 
-A worker that holds leases is always admitted. Others are refused at the limit on sessions and, if
+A worker that holds leases is always admitted. Others are refused at the limits on sessions and, if
 they take no pace, while the event loop is busy. Load is no reason to refuse a paced worker, whose
 retries would cost more than its session.
 
@@ -16,16 +16,20 @@ from collections.abc import Callable, Iterator
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from tocsin_node.admission import RequestError
+from tocsin_node.core.shares import Holdings
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.replica import Replica
-from tocsin_node.service.node_limit import NodeLimit
+from tocsin_node.service.access.caller import ANONYMOUS, Caller
+from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.status import RETRY_AFTER_MS
 
 # The share of its time that the event loop may be busy. The rest is for the refused workers' calls,
 # and keeps heartbeats prompt: a worker that waits for an answer starts to search for a leader.
 BUSY_MAX = 0.7
 UNPACED_MIN = 200  # so many are admitted at any load, since they cannot be its cause
+OPENING_MAX = 200  # sessions between Hello and Welcome; more would time out together
+PER_PRINCIPAL_MAX = 2_500
 RETRIES_PER_S = 25  # of all refused workers, until the delay reaches its maximum
 RETRY_MS_MIN = 1_000
 RETRY_MS_MAX = 40_000
@@ -36,8 +40,8 @@ ALARM_AFTER_MS = 10_000
 
 _BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
 _ALARM = (
-    "the leader is refusing workers, so their runs start late; upgrade workers of release 0.4.0 or "
-    "older, run fewer workers with more slots, or give the nodes more CPU"
+    "the leader is refusing workers, so their runs start late (their logs give the reason); "
+    "upgrade workers of release 0.4.0 or older, run fewer with more slots, or add CPU to the nodes"
 )
 
 End = Callable[[RequestError], None]
@@ -54,31 +58,45 @@ class Admission:
         self.busy: Callable[[], float] = lambda: 0.0
         self._clock, self._dispatcher, self._limit = replica.clock, dispatcher, limit
         self._unpaced: dict[Session, End] = {}
+        self._by_party = Holdings()
         self._waiting: dict[str, int] = {}  # until when each refused instance is expected
         self._refusing_since_ms = self._next_sweep_ms = 0
         replica.alarms.add("workers_refused", self._alarms, leader_only=True)
 
     @contextlib.contextmanager
-    def admit(self, session: Session, holder: str, end: End) -> Iterator[None]:
+    def admit(self, session: Session, caller: Caller, end: End) -> Iterator[None]:
         """Holds a place for a session. `end` is called if the session must yield it.
 
         Raises:
             RequestError: OVERLOADED, with the time to wait.
         """
         dispatcher, instance_id = self._dispatcher, session.instance_id
-        if not (dispatcher.holders.count(instance_id) or dispatcher.sessions.get(instance_id)):
-            if refusal := self._limit.refusal(holder):
-                raise self._defer(session, refusal)
-            if not session.reads_pace and not self._make_room(session):
-                raise self._defer(session, RequestError("OVERLOADED", _BUSY))
+        is_known = dispatcher.holders.count(instance_id) or dispatcher.sessions.get(instance_id)
+        if not is_known and (refusal := self._refusal(session, caller)):
+            raise self._defer(session, refusal)
+        self._by_party.add(caller.party, 1)
         self._waiting.pop(instance_id, None)
         if not session.reads_pace:
             self._unpaced[session] = end
         try:
-            with self._limit.count(holder):
+            with self._limit.count(holder(caller)):
                 yield
         finally:
             self._unpaced.pop(session, None)
+            self._by_party.add(caller.party, -1)
+
+    def _refusal(self, session: Session, caller: Caller) -> RequestError | None:
+        if refusal := self._limit.refusal(holder(caller)):
+            return refusal
+        if caller is not ANONYMOUS and self._by_party[caller.party] >= PER_PRINCIPAL_MAX:
+            text = f"{caller.party} has reached its limit of {PER_PRINCIPAL_MAX} worker sessions"
+            return RequestError("OVERLOADED", f"{text}; give further workers another principal")
+        opening = self._limit.total - len(self._dispatcher.sessions)
+        if opening >= OPENING_MAX and not self._is_needed(session):
+            return RequestError("OVERLOADED", "too many workers are connecting at once")
+        if not session.reads_pace and not self._make_room(session):
+            return RequestError("OVERLOADED", _BUSY)
+        return None
 
     def _make_room(self, session: Session) -> bool:
         if len(self._unpaced) < UNPACED_MIN or self.busy() < BUSY_MAX:

@@ -40,7 +40,6 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.node_limit import holder
 from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
@@ -430,7 +429,7 @@ class SessionStream:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         service.dispatcher.sessions.returns.expect_fleet(hello.fleet_return.seconds * 1_000)
-        self._place.enter_context(service.admission.admit(session, holder(caller), self._end))
+        self._place.enter_context(service.admission.admit(session, caller, self._end))
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # The worker's leases date from before the cluster was restored, so all are void.
             log.warning(
