@@ -4,6 +4,7 @@ set -euo pipefail
 
 python='.venv/bin/python -u -m'
 pytest="$python pytest"
+fleet="$python bench.fleet"
 now=$(date +%s)
 larger=(
   "TOCSIN_TEST_SEED=${TOCSIN_TEST_SEED:-$now}" "TOCSIN_FUZZ_SEED=${TOCSIN_FUZZ_SEED:-$now}"
@@ -26,6 +27,7 @@ stages=(
   --stage commands "TOCSIN_COMMAND_REPEATS=20 $pytest tests/supervisor/test_like_cron.py -q"
   --stage damage "$pytest tests/chaos/test_raft.py -k damage -s"
   --stage shapes "$pytest tests/chaos/test_shapes.py -s"
+  --stage fleet "$fleet overload && $fleet failover && $fleet dead && $fleet haproxy"
   --stage soak "$pytest tests/chaos/test_soak.py -s"
   --stage handover "make .tools/kubernetes/.installed && $pytest $LONG_HANDOVER"
   --stage drills "$python tocsin verify --all $drills --json build/chaos.json --html build/chaos.html"

@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "The archive of {{ $labels.instance }} is more than five minutes behind"
           description: Runs are not delayed, but history may be incomplete. Run tocsin doctor.
+      - alert: TocsinWorkersRefused
+        expr: max by (job, shard) (tocsin_workers_refused) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The leader is refusing {{ $value }} workers, so their runs start late"
+          description: Upgrade workers of 0.4.0 or older, run fewer with more slots, or add CPU to the nodes.
       - alert: TocsinFrequentElections
         expr: max by (job, shard) (increase(tocsin_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
