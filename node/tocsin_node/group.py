@@ -92,6 +92,7 @@ class RaftGroup:
             may_plan_zones=lambda: self.fitness.may_plan_zones,
         )
         self.dispatcher.upcoming = ticker.backlog
+        ticker.is_crowded = self.dispatcher.is_crowded
         self.hosts = Hosts(self.replica, self.dispatcher.sessions)
         self.incidents = Incidents(self.replica, self.dispatcher.sessions)
         self.needs = Needs(self.replica)

@@ -10,6 +10,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, Overlap, Schedule, ScheduleKind
 from tocsin_node.leader.dispatch import dispatcher, placement
 from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.dispatch.ready import DELAYED, NOWHERE
 
 DUE_MS = T0_MS + 60_000
 
@@ -74,29 +75,45 @@ async def test_a_new_leader_dispatches_before_it_has_loaded_the_runs_for_later(m
         worker = node.worker()
         await worker.greet()
         assert await worker.take_runs(1) == [ready]
-        assert not node.dispatcher.knows(cancelled)
+        place_of = node.dispatcher._placement.place_of
+        assert place_of(cancelled) is NOWHERE
+        assert node.dispatcher.knows(cancelled), "the self-check must not report it"
         await node.cancel(cancelled)
-        await until(lambda: all(map(node.dispatcher.knows, later)))
-        assert not node.dispatcher.knows(cancelled)
+        await until(lambda: not node.dispatcher.knows(cancelled))
+        assert set(map(place_of, later)) == {DELAYED}
 
 
+@pytest.mark.parametrize("why", ["frequent", "priority", "later"])
 @virtual
-async def test_a_herd_reaches_a_few_workers_at_a_time_and_a_frequent_job_goes_ahead(monkeypatch):
+async def test_a_herd_reaches_a_few_workers_at_a_time_and_urgent_runs_go_ahead(monkeypatch, why):
     monkeypatch.setattr(placement, "BACKLOG_MIN", 10)
     monkeypatch.setattr(dispatcher, "BATCHES_IN_FLIGHT_MAX", 1)
     teams = [f"t{number}" for number in range(80)]
     async with Node() as node:
-        for team in (*teams, "tick"):
-            await node.create(f"{team}/job", queue=team, overlap=Overlap.ALLOW)
-        workers = [node.worker(worker_id=team, queues=[team]) for team in (*teams, "tick")]
+        for team in teams:
+            priority = 5 + (why == "priority" and team == "t79")
+            await node.create(f"{team}/job", queue=team, overlap=Overlap.ALLOW, priority=priority)
+        workers = [node.worker(worker_id=team, queues=[team]) for team in teams]
         await asyncio.gather(*(worker.greet() for worker in workers))
-        await node.trigger("tick/job")
-        await workers[-1].take()
+        if why == "frequent":
+            await node.trigger("t79/job")
+            await workers[-1].take()
         await asyncio.sleep(0.5)
-        await node.replica.execute_many(
-            [c.TriggerJob(node.request(), f"{team}/job", None) for team in (*teams, "tick")]
-        )
-        tokens = [(await worker.take())[0].lease.fencing_token for worker in workers]
-    assert max(Counter(tokens).values()) <= 25
-    assert tokens[-1] in sorted(set(tokens))[:2]
-    assert tokens[:-1] == sorted(tokens[:-1])
+        propose = node.engine.propose_many
+
+        async def slowly(*args, **options):
+            await asyncio.sleep(0.01)
+            return await propose(*args, **options)
+
+        node.engine.propose_many = slowly
+        triggers = [c.TriggerJob(node.request(), f"{team}/job", None) for team in teams]
+        if why == "later":
+            await node.replica.execute_many(triggers[:-1])
+            del triggers[:-1]
+            await workers[0].take()
+            del workers[0]
+        await node.replica.execute_many(triggers)
+        *others, urgent = [(await worker.take())[0].lease.fencing_token for worker in workers]
+    assert max(Counter(others).values()) == 12
+    assert others == sorted(others)
+    assert urgent < others[-20]

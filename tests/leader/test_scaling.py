@@ -151,18 +151,16 @@ async def test_runs_survive_many_different_workers_coming_and_going():
 
 @virtual
 async def test_finding_the_queues_of_many_jobs_yields():
-    class SlowJob:
-        @property
-        def template(self):
+    class SlowName(str):
+        def __hash__(self):
             freeze(slicing.SLICE_MS / 1_000)
-            return SimpleNamespace(queue="q")
+            return super().__hash__()
 
-        spec = template
-
-    node = Node()
-    node.state.jobs.update({f"a/{number}": SlowJob() for number in range(200)})
+    node, queues = Node(), {f"q{number}" for number in range(200)}
+    for queue in queues:
+        node.state.links.count_queue(SlowName(queue), "a", 1)
     service = QueueService(node.replica, Slices(node.replica.clock), workers=list)
     listing = asyncio.ensure_future(service._names(ScopeKind.QUEUE))
     await asyncio.sleep(0)
     assert not listing.done()
-    assert await listing == {"q"}
+    assert await listing == queues

@@ -39,6 +39,8 @@ BATCH_MAX = 250  # most decisions per batch; applying one blocks every node's ev
 # Most batches that are proposed but not yet applied. Several may end up in one log entry, and
 # applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
+# The same while the dispatcher cannot keep up. Firing faster would only delay replies to workers.
+CROWDED_IN_FLIGHT_MAX = 2
 # Jobs are read into the firing order this long before they are due. That leaves enough time to sort
 # a million jobs that are due at once.
 READ_AHEAD_MS = 10_000
@@ -98,6 +100,7 @@ class Ticker(LeaderLoop):
         # The number of jobs fired or replanned so far. `SelfCheck` uses it to tell a busy ticker
         # from a stuck one.
         self.fired_count = 0
+        self.is_crowded: Callable[[], bool] = lambda: False
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
 
@@ -153,7 +156,8 @@ class Ticker(LeaderLoop):
 
     async def _pass(self) -> None:
         """Proposes batches of due jobs, or sleeps until the next due time."""
-        free = BATCHES_IN_FLIGHT_MAX - len(self._tasks)
+        most = CROWDED_IN_FLIGHT_MAX if self.is_crowded() else BATCHES_IN_FLIGHT_MAX
+        free = most - len(self._tasks)
         if free <= 0:
             await self._wake.wait(None)
             return

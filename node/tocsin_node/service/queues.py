@@ -310,7 +310,9 @@ class QueueService(ServiceBase):
         if kind is ScopeKind.NAMESPACE:
             return names | {name for name, jobs in state.jobs_by_namespace.items() if jobs}
         names.update(await self._worker_counts(kind))
-        return names.union(state.links.queue_jobs)
+        async for part in self._slices.begin().parts(list(state.links.queue_jobs)):
+            names.update(part)
+        return names
 
     async def _counts(self, kind: ScopeKind, caller: Caller) -> _Counts:
         """Counts the runs of the namespaces that the caller may read."""

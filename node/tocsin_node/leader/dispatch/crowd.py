@@ -12,9 +12,11 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tocsin_node.leader.dispatch.ready import Offer
+    from tocsin_node.leader.dispatch.ready import Offer, Ticket
 
 OFFERS_PER_PASS = 12  # and as many urgent ones, so neither kind starves
+FREQUENT_MS = 300_000
+DEFAULT_PRIORITY = 5
 
 
 class Crowd:
@@ -22,30 +24,42 @@ class Crowd:
 
     Attributes:
         is_active: whether offers wait for their turn. Otherwise each pass considers all.
-        urgent: offers that have a frequent job's run, or a worker that has answered a prompt.
+        urgent: offers that have a run for which `is_urgent` holds.
+        answered: offers whose worker answered a prompt in its turn, and would soon rest again.
     """
 
     def __init__(self, candidates: dict[Offer, None]) -> None:
         self._candidates = candidates
         self.is_active = False
         self.urgent: dict[Offer, None] = {}
+        self.answered: dict[Offer, None] = {}
+        self._since_ms = 0
+
+    def is_urgent(self, ticket: Ticket, previous_due_ms: int) -> bool:
+        """Whether a run has a high priority, comes often, or came due after the crowd formed."""
+        return (
+            ticket.priority > DEFAULT_PRIORITY
+            or 0 < ticket.due_time_ms - previous_due_ms <= FREQUENT_MS
+            or (self.is_active and ticket.due_time_ms > self._since_ms)
+        )
 
     def next_offers(self) -> list[Offer]:
         if not self.is_active:
             return list(self._candidates)
         offers = dict.fromkeys(islice(self._candidates, OFFERS_PER_PASS))
-        for offer in list(islice(self.urgent, OFFERS_PER_PASS)):
-            if offer in self._candidates:
-                offers[offer] = None
-            else:
-                del self.urgent[offer]
+        for line, most in (self.urgent, OFFERS_PER_PASS), (self.answered, 2 * OFFERS_PER_PASS):
+            for offer in list(islice(line, most)):
+                if offer in self._candidates:
+                    offers[offer] = None
+                else:
+                    del line[offer]
         return list(offers)
 
-    def begins(self, served: Collection[Offer]) -> bool:
+    def begins(self, served: Collection[Offer], now_ms: int) -> bool:
         """Whether a pass over all offers has served so many that the others must wait."""
         if self.is_active or min(len(served), len(self._candidates)) < OFFERS_PER_PASS:
             return False
-        self.is_active = True
+        self.is_active, self._since_ms = True, now_ms
         return True
 
     def end_pass(self, served: Collection[Offer]) -> None:
@@ -53,8 +67,10 @@ class Crowd:
         self.is_active &= len(self._candidates) >= OFFERS_PER_PASS
         if not self.is_active:
             self.urgent.clear()
+            self.answered.clear()
             return
         for offer in served:
             self.urgent.pop(offer, None)
+            self.answered.pop(offer, None)
             if offer in self._candidates:
                 self._candidates[offer] = self._candidates.pop(offer)

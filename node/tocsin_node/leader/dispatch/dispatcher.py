@@ -114,10 +114,14 @@ class Dispatcher(LeaderLoop):
         if session.prompted:
             self._placement.prompts.answered(session)
             if session.offer is not None:
-                self._placement.ready.crowd.urgent[session.offer] = None
+                self._placement.ready.crowd.answered[session.offer] = None
             self._wake.set()
         session.quiet = session.resting = session.prompted = False
         self.sessions.reconsider(session)
+
+    def is_crowded(self) -> bool:
+        """Whether free workers wait for their turn to get ready runs."""
+        return self._placement.ready.crowd.is_active
 
     def oldest_due_time_ms(self) -> int | None:
         """The earliest due time among ready, unassigned runs."""
@@ -131,7 +135,8 @@ class Dispatcher(LeaderLoop):
         """
         stored = self._replica.state.runs.get(run)
         is_not_for_workers = stored is not None and (stored.awaits_needs or stored.is_parent)
-        return self._placement.place_of(run) is not NOWHERE or is_not_for_workers
+        is_loading = bool(self._later)
+        return self._placement.place_of(run) is not NOWHERE or is_not_for_workers or is_loading
 
     def causes(self) -> Causes:
         if self._causes is None or self._causes.state is not self._replica.state:
@@ -264,9 +269,8 @@ class Dispatcher(LeaderLoop):
         """Loads some of the runs that `_inherit` left, unless a change has placed them since."""
         state, later = self._replica.state, self._later
         names = [later.popleft() for _ in range(min(len(later), LATER_STEP))]
-        self._placement.place(
-            [state.runs[name] for name in names if name in state.waiting and not self.knows(name)]
-        )
+        names = [name for name in names if self._placement.place_of(name) is NOWHERE]
+        self._placement.place([state.runs[name] for name in names if name in state.waiting])
 
     # -- grants ------------------------------------------------------------------------------------
 

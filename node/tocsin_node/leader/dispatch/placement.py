@@ -352,7 +352,7 @@ class Placement:
         """
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
-        turns, served = [], dict[Offer, None]()
+        turns, served, now_ms = [], dict[Offer, None](), self._replica.clock.now_ms()
         for offer in ready.crowd.next_offers():
             if (found := sessions.least_loaded(offer)) is None:
                 del ready.candidates[offer]
@@ -383,7 +383,7 @@ class Placement:
                 del ready.candidates[heappop(turns)[2]]
             else:
                 self._interrupted.add(heappop(turns)[2])
-            if (backlog and ready.crowd.begins(served)) or time_slice.expired():
+            if (backlog and ready.crowd.begins(served, now_ms)) or time_slice.expired():
                 break
         ready.crowd.end_pass(served)
         return list(batches.values())

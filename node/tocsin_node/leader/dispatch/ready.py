@@ -34,7 +34,6 @@ from tocsin_node.leader.dispatch.crowd import Crowd
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
-FREQUENT_MS = 300_000  # a run that is due this soon after the previous one is urgent in a `Crowd`
 SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
 # When a run stops being ready, its `Ticket` is left in the heaps and skipped later. The heaps are
 # rebuilt once such tickets outnumber those of ready runs by this many.
@@ -383,7 +382,7 @@ class ReadyOrder:
                 continue
             heappush(queue.tickets, ticket)
             if queue.tickets[0] is ticket and level.turns and level.turns[0][1] is queue:
-                if 0 < ticket.due_time_ms - pool.due_time_ms <= FREQUENT_MS:
+                if self.crowd.is_urgent(ticket, pool.due_time_ms):
                     self.crowd.urgent.update(dict.fromkeys(level.watchers))
                 pool.due_time_ms = ticket.due_time_ms
                 self._notify(level)
