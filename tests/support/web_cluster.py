@@ -68,7 +68,7 @@ class WebCluster:
     def credential_file(self, user):
         path = self.folder / f"{user.token_id}.cred"
         admin = credentials.read(self.cluster.admin_file)
-        credentials.write(path, replace(admin, token=user.secret))
+        credentials.write(path, replace(admin, token=user.secret), replace=True)
         return path
 
     async def shell(self, script, stdout=asyncio.subprocess.PIPE, within=90, **variables):

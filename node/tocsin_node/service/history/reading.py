@@ -10,10 +10,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
+import msgspec
+
 from tocsin.v1 import run_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.archive.archive import Archive
 from tocsin_node.archive.records import Coverage, Rows, TimedOut, Unavailable
+from tocsin_node.core import schemas
 from tocsin_node.core.model import SECOND_MS, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
@@ -60,16 +63,17 @@ class Reading:
             self.reach.problem = "the archive could not be searched within the time limit"
         except Unavailable:  # Its message can name files, which only operators should see.
             self.reach.problem = "the archive is unavailable; tocsin doctor shows why"
+        except msgspec.DecodeError:
+            self.reach.problem = "the archive has a damaged record"
 
     @contextmanager
     def required(self) -> Iterator[None]:
         """Raises RequestError if the archive is off, or fails in the block."""
         if not self.is_on:
-            raise RequestError(
-                "ARCHIVE_OFF",
-                "the archive is off; it needs archive.enabled in the cluster file, and release "
-                "0.5.0 or later on every node",
-            )
+            if self._replica.config.archive.enabled:
+                self._replica.require_schema(schemas.ARCHIVE)
+            message = "the archive is off; set archive.enabled in the cluster file of every node"
+            raise RequestError("ARCHIVE_OFF", message)
         self._within_s = REQUIRED_WITHIN_S
         with self.optional():
             yield
@@ -78,7 +82,7 @@ class Reading:
 
     async def flush(self) -> bool:
         """Waits briefly for the applied entries to be written. Returns whether they are."""
-        if not (is_written := await self._archive.flush(self._left_s() / 2)):
+        if not (is_written := await self._archive.flush(self._left_s() * 0.75)):
             self.reach.problem = "the archive has not caught up with the newest changes"
         return is_written
 
@@ -89,7 +93,7 @@ class Reading:
         since_ms = found.runs_since_ms if of_runs else found.definitions_since_ms
         put_time(self.reach.since_time, max(since_ms, self.owned_since_ms(namespace)) or None)
         if gaps := [gap for gap in found.gaps if gap[1] >= since_ms]:
-            self.reach.problem = gaps_text(gaps)
+            self.reach.problem = self.reach.problem or gaps_text(gaps)
         return found
 
     async def query(self, sql: str, values: Sequence[object]) -> Rows:
@@ -125,7 +129,8 @@ class Reading:
 
 def gaps_text(gaps: Sequence[tuple[int, int]]) -> str:
     first_ms, last_ms = min(gap[0] for gap in gaps), max(gap[1] for gap in gaps)
-    return f"the archive lacks some history between {time_text(first_ms)} and {time_text(last_ms)}"
+    start = time_text(first_ms) if first_ms else "the cluster's start"
+    return f"the archive lacks some history between {start} and {time_text(last_ms)}"
 
 
 def time_text(time_ms: int) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
 from itertools import starmap
 from typing import Any, NamedTuple
 
@@ -17,7 +16,7 @@ from msgspec.structs import replace
 
 from tocsin.v1 import run_pb2
 from tocsin_node.admission import Parent
-from tocsin_node.archive.records import decode_job, decode_run
+from tocsin_node.archive.records import TimedOut, decode_job, decode_run
 from tocsin_node.core.model import Extra, KeyState, Run, namespace_of
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import RunFilter
@@ -73,7 +72,8 @@ class ArchivedRuns(Reading):
 
     async def name_of_key(self, job: str, key: str) -> str:
         """The newest archived run of a key. Empty if there is none, or a newer may be missing."""
-        sql = f"""SELECT {COLUMNS} FROM runs WHERE job = ? AND key = ? AND key != ''
+        sql = f"""SELECT {COLUMNS} FROM runs INDEXED BY runs_by_key
+            WHERE job = ? AND key = ? AND key != ''
             ORDER BY create_ms DESC, create_index DESC, end_index DESC LIMIT 1"""
         with self.optional():
             if self.is_on and await self.flush():
@@ -122,20 +122,25 @@ class ArchivedRuns(Reading):
         with self.optional():
             await self.flush()
             await self.coverage(parent.namespace or namespace_of(parent.job))
-            page = Page(size)
-            async with aclosing(self.newest_first(selection, WITH_RECORD, after, size + 1)) as rows:
+            page, last = Page(size), None
+            rows = self.newest_first(selection, WITH_RECORD, after, size + 1)
+            try:
                 async for row in rows:
                     position = row.create_ms, row.name
-                    if end is not None and position <= end:
-                        break
                     if position in runs or self.is_in_memory(row) or not parent.holds(row.job):
                         continue
                     if wanted.matches(run := self.decoded(row), run.template):
-                        runs[position] = self.shown(run)
+                        runs[position], last = self.shown(run), position
                         if not page.takes(runs[position].ByteSize()):
                             break
+            except TimedOut:
+                if last is None:
+                    raise
+                end = max(last, end or last)  # The next page continues the search.
+            finally:
+                await rows.aclose()
         merged, page = run_pb2.ListRunsResponse(reach=self.reach), Page(size)
-        for position in sorted(runs, reverse=True):
+        for position in sorted((each for each in runs if not end or each >= end), reverse=True):
             if not page.takes(runs[position].ByteSize()):
                 end = _position(merged.runs[-1])
                 break
@@ -200,11 +205,11 @@ class ArchivedRuns(Reading):
                 return (parent and parent.origin.payload) or b""
         if (job := self.state.job(run.job)) is not None and job.version == run.version:
             return job.payload
-        if (past := self.state.versions.get((run.job, run.version))) is not None:
-            return past.spec.payload
         sql = "SELECT record FROM definitions WHERE job = ? AND uid = ? AND version = ? LIMIT 1"
         rows = (await self.query(sql, [run.job, run.uid, run.version])).rows
-        return decode_job(rows[0][0]).spec.payload if rows else b""
+        # Memory comes last, because it may keep a past version without its payload.
+        past = decode_job(rows[0][0]) if rows else self.state.versions.get((run.job, run.version))
+        return past.spec.payload if past else b""
 
     async def _named(self, name: str) -> Run | None:
         if (job := self.state.job(name.rpartition("/")[0])) is None:
