@@ -24,6 +24,7 @@ ALERTS = {
     "NodeDown": ("up", "1x18 0 0", "1x10 0x10"),
     "NotScraped": ("up", "0x20", "1x5 stale"),
     "Alarm": ("tocsin_alarms", "0x19 1", "1x20"),
+    "WorkersRefused": ("tocsin_workers_refused", "0x15 9x5", "9x20"),
     "ArchiveBehind": ("tocsin_archive_lag_seconds", "1x20", "0+60x20"),
     "FrequentElections": ("tocsin_raft_leader_changes_total", "9x10 12x10", "0+1x20"),
     "CertificateExpiring": (
