@@ -210,7 +210,8 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
             ledger = shared_ledger(floor_ms, ranges, spans)
         job = state.jobs[name]
         state.index_of(job).ledger = ledger
-        for each in (*ranges, *spans) if spans else ranges:
+        parts: Iterable[Range | Span] = (*ranges, *spans) if spans else ranges
+        for each in parts:
             if each.version != job.version:
                 state.versions[name, each.version].uses += 1
 
