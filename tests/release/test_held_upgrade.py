@@ -1,0 +1,117 @@
+"""A cluster of the last release tries this one with its schema held, goes back, and finalizes."""
+
+import json
+import shutil
+
+import pytest
+
+from tests.release.test_mixed_cluster import assert_same_state, make_leader, write_until_compacted
+from tests.release.test_rolling_upgrade import assert_release_refuses, until_schema
+from tests.release.test_sharded_upgrade import assert_same_states
+from tests.release.test_split import until_ready
+from tests.support.cluster import PATIENCE_S
+from tests.support.load import Load
+from tests.support.released import RELEASES, python, until_shards_use
+from tests.support.shard_processes import ShardedCluster
+from tocsin import FailedPrecondition
+from tocsin.shards import MoveState
+from tocsin_node.core.command import SCHEMA
+from tocsin_node.security.provision import secure_in_place
+
+pytestmark = pytest.mark.parametrize("release", RELEASES[-1:], ids=str)
+
+
+@pytest.fixture
+def held(mixed, release):
+    """Running nodes of the release. The variable stays set throughout, under both releases."""
+    config = mixed.scratch.config
+    config.write_text(config.read_text().replace("runs_per_job: 1000", "runs_per_job: 10000"))
+    mixed.scratch.credentials = secure_in_place(config)
+    mixed.variables = {"TOCSIN_HOLD_SCHEMA": str(release.schema)}
+    for node_id in mixed.scratch.node_ids:
+        mixed.start_node(node_id, released=True)
+    return mixed
+
+
+async def refusal(call):
+    with pytest.raises(FailedPrecondition) as caught:
+        await call
+    return caught.value
+
+
+async def assert_release_restores_backup(cluster, client, released):
+    file, folder = cluster.scratch.folder / "held.tocsin", cluster.scratch.folder / "restored"
+    await client.backup(file)
+    restore = "restore", file, "-c", cluster.scratch.config, "--data-dir", folder
+    assert "restored entry" in python(released, "-m", "tocsin", *restore)
+    shutil.rmtree(folder)
+
+
+async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, release, released):
+    scratch, nodes = held.scratch, held.scratch.node_ids
+    async with held.client() as client:
+        client.timeout = PATIENCE_S
+        load = Load(held, client)
+        await load.start(released | {"TOCSIN_ENDPOINTS": str(scratch.config)})
+
+        async def roll(*node_ids, old):
+            for node_id in node_ids:
+                held.start_node(node_id, released=old)
+                await make_leader(held, client, node_id)
+                await load.progress()
+
+        assert (await refusal(client.finalize_upgrade())).reason == "SCHEMA_TOO_OLD"
+        await roll(*nodes, old=False)
+        await assert_release_restores_backup(held, client, released)
+        await write_until_compacted(held, client, nodes)
+        waiting = await refusal(client.trigger("large", key="k"))
+        assert (waiting.reason, waiting.metadata["held_by"]) == ("SCHEMA_TOO_OLD", "n1,n2,n3")
+        findings = json.loads(held.tocsin("doctor", "-o", "json").stdout)["findings"]
+        (finding,) = [each for each in findings if each["subject"] == "log format"]
+        assert finding["level"] == "warning"
+        assert "cluster upgrade finalize" in finding["fix"]
+        assert held.tocsin("cluster", "status").returncode == 0
+
+        await roll(*nodes, old=True)
+        await roll("n1", "n2", old=False)
+        assert "not supported by n3" in str(await refusal(client.finalize_upgrade()))
+        await roll("n3", old=False)
+        await until_schema(held, client, release.schema, nodes)
+        done = held.tocsin("cluster", "upgrade", "finalize", "--yes", "-o", "json")
+        assert json.loads(done.stdout) == {"schema": SCHEMA}
+        await until_schema(held, client, SCHEMA, nodes)
+        await load.audit()
+        await client.trigger("large", key="k")
+        await assert_same_state(held, client)
+        assert_release_refuses(held, release, "n1")
+
+
+async def test_shards_hold_their_schema_and_are_finalized_together(held, release, released):
+    cluster = ShardedCluster(held.scratch)
+    async with held.client() as client:
+        client.timeout = PATIENCE_S
+        load = Load(held, client)
+        await load.start(released | {"TOCSIN_ENDPOINTS": str(held.scratch.config)})
+
+        async def roll(*node_ids, old):
+            for node_id in node_ids:
+                held.start_node(node_id, released=old)
+                await until_ready(held, node_id)
+                await cluster.until_whole(client)
+
+        async def move(shard):
+            begun = await client.move_namespaces(["default"], to=shard)
+            assert (await client.wait_for_move(begun, timeout=PATIENCE_S)).state is MoveState.DONE
+            await load.progress()
+
+        await roll("n1", "n2", "n3", old=False)
+        await move(await cluster.add_shard(client))
+        await until_shards_use(held, client, release.schema, (0, 1))
+        await assert_release_restores_backup(held, client, released)
+        await roll("n1", old=True)
+        assert_same_states(held)
+        await roll("n1", old=False)
+        assert await client.finalize_upgrade() == SCHEMA
+        await move(await cluster.add_shard(client))  # It follows home, despite the variable.
+        await until_shards_use(held, client, SCHEMA, (0, 1, 2))
+        await load.audit()
