@@ -166,15 +166,17 @@ def test_the_largest_namespace_loses_its_oldest_runs_and_a_peer_learns_that(m, f
             assert coverage(each, m, "big").runs_since_ms == big[0].end_time_ms - 999
 
 
-def test_offboarding_removes_only_that_teams_deleted_jobs(m, file):
+def test_offboarding_removes_definitions_only_if_the_team_had_no_job_left(m, file):
     for job in "a/gone", "a-b/gone", "a0/gone":
         write(file, create(m, job), delete(m, job))
-    write(file, create(m, "a/kept"))
+    write(file, create(m, "a0/kept"))
     mark_ms = m.now_ms - 1
     write(file, create(m, "a/gone"), create(m, "a/later"), delete(m, "a/later"))
-    file.run(removing.offboard, "a", mark_ms)
+    write(file, delete(m, "a0/kept"))
+    for team in "a", "a0":
+        file.run(removing.offboard, team, mark_ms, 0)
     left = dict(rows(file, "SELECT job, count(*) FROM definitions GROUP BY job"))
-    assert left == {"a-b/gone": 2, "a0/gone": 2, "a/kept": 1, "a/gone": 1, "a/later": 2}
+    assert left == {"a-b/gone": 2, "a0/gone": 2, "a0/kept": 2, "a/gone": 1, "a/later": 2}
 
 
 def set_policy(m, name, *queues, **options):
@@ -196,6 +198,22 @@ def test_an_emptied_or_pruned_policy_leaves_a_mark(schema):
     access = snapshot.restore(snapshot.snapshot(m.state)).access
     expected = [emptied_ms, m.now_ms, 0] if schema == 8 else [0, 0, 0]
     assert list(map(access.offboarded_ms, "abc")) == expected
+
+
+def test_ordinary_edits_of_a_policy_leave_no_mark(m):
+    def set_quota(name, *queues):
+        policy = NamespacePolicy(name, queues, max_jobs=5)
+        m.done(c.ApplyAccess(m.request(), namespaces=(policy,)))
+
+    set_quota("open")
+    set_policy(m, "open")
+    m.done(c.EnableAuth())
+    for name in "open", "new":
+        set_policy(m, name)
+    set_quota("default", "default")
+    set_quota("a", "q")
+    set_policy(m, "a", "q", prune=True)
+    assert m.state.access.offboarded == {}
 
 
 def test_a_forgotten_mark_still_hides(m):

@@ -47,6 +47,7 @@ CREATE INDEX runs_by_name ON runs (name);
 CREATE INDEX runs_by_job ON runs (job, is_child, create_ms);
 CREATE INDEX runs_by_namespace ON runs (namespace, is_child, create_ms);
 CREATE INDEX runs_by_end ON runs (end_ms, namespace);
+CREATE INDEX runs_to_evict ON runs (namespace, end_ms);
 CREATE INDEX runs_unsuccessful ON runs (namespace, is_child, create_ms) WHERE state != 'SUCCEEDED';
 CREATE INDEX runs_by_key ON runs (job, key, create_ms) WHERE key != '';
 
@@ -57,8 +58,8 @@ CREATE TABLE definitions (
 );
 CREATE UNIQUE INDEX definitions_by_job ON definitions (job, time_ms, version);
 CREATE INDEX definitions_by_time ON definitions (time_ms, namespace);
-CREATE INDEX definitions_by_end ON definitions (replaced_ms, namespace)
-    WHERE replaced_ms IS NOT NULL;
+CREATE INDEX definitions_by_end ON definitions (replaced_ms) WHERE replaced_ms NOTNULL;
+CREATE INDEX definitions_to_evict ON definitions (namespace, replaced_ms) WHERE replaced_ms NOTNULL;
 
 -- Deleted jobs. Their runs are swept and refused, unless a later restore brought them back.
 CREATE TABLE gone (job, uid, time_ms, is_swept, PRIMARY KEY (job, uid)) WITHOUT ROWID;

@@ -15,6 +15,7 @@ from tocsin_node.archive.records import Unavailable
 from tocsin_node.runtime.threads import in_own_thread
 
 CALL_TIMEOUT_S = 60.0  # a process that takes longer is killed
+GROW_AFTER_S = 0.2  # a call that waits this long starts another process
 
 _T = TypeVar("_T")
 
@@ -45,21 +46,17 @@ class Pool:
     def __init__(self, folder: Path, *, count: int, niceness: int = 0) -> None:
         self._children = [_Child(folder, niceness) for _ in range(count)]
         self._idle: asyncio.LifoQueue[_Child] = asyncio.LifoQueue()
-        for child in self._children:
-            self._idle.put_nowait(child)
+        self._unused = self._children[1:]
+        self._idle.put_nowait(self._children[0])
 
     async def call(self, function: Callable[..., _T], *arguments: Any) -> _T:
-        child = await self._idle.get()
-        watchdog = asyncio.get_running_loop().call_later(CALL_TIMEOUT_S, child.kill)
-
-        def release(_: object) -> None:
-            watchdog.cancel()
-            self._idle.put_nowait(child)
-
-        # The child stays busy until it answers, even if the caller has given up.
-        answer = in_own_thread(lambda: child.call(function, *arguments))
-        answer.add_done_callback(release)
-        if isinstance(result := await asyncio.shield(answer), Unavailable):
+        growing = asyncio.get_running_loop().call_later(GROW_AFTER_S, self._grow)
+        try:
+            child = await self._idle.get()
+        finally:
+            growing.cancel()
+        result = await asyncio.shield(self._send(child, function, *arguments))
+        if isinstance(result, Unavailable):
             raise result
         return cast("_T", result)
 
@@ -67,8 +64,27 @@ class Pool:
         for child in self._children:
             child.is_closed = True
             child.kill()
+        while self._unused:
+            self._idle.put_nowait(self._unused.pop())
         for _ in self._children:
             await in_own_thread((await self._idle.get()).reap)
+
+    def _grow(self) -> None:
+        """Starts another process. It gets calls once it is ready, so that none waits for that."""
+        if self._unused:
+            self._send(self._unused.pop(), Database.file_id)
+
+    def _send(self, child: _Child, *request: object) -> asyncio.Future[object]:
+        """The child stays busy until it answers, even if the caller has given up."""
+        watchdog = asyncio.get_running_loop().call_later(CALL_TIMEOUT_S, child.kill)
+
+        def release(_: object) -> None:
+            watchdog.cancel()
+            self._idle.put_nowait(child)
+
+        answer = in_own_thread(lambda: child.call(*request))
+        answer.add_done_callback(release)
+        return answer
 
 
 class _Child:

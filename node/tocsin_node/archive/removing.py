@@ -10,8 +10,8 @@ from tocsin_node.archive.records import Floor
 from tocsin_node.archive.writing import mark_gone, raise_floor
 from tocsin_node.core.sharding import HOME
 
-STEP_ROWS = 2_000
-STEPS_PER_LIMIT = 100  # one step for the size limit removes at most this fraction of it
+STEP_ROWS = 6_000  # as many as a batch of the feed can have, since the two take turns
+EVICTED_SHARE = 0.02  # of the largest namespace, before the sizes are compared again
 _AGES_FROM = {"runs": "end_ms", "definitions": "replaced_ms"}
 
 
@@ -27,8 +27,10 @@ def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:
     with database.transaction() as sql:
         if _sweep(sql) or _expire(sql, oldest_ms):
             return True
-        if database.size_bytes() > size_bytes and _evict(sql, size_bytes // STEPS_PER_LIMIT):
-            return True
+        left = STEP_ROWS
+        while database.size_bytes() > size_bytes and (count := _evict(sql)):
+            if (left := left - count) <= 0:
+                return True
     if database.value("PRAGMA freelist_count") < STEP_ROWS:
         return False
     database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
@@ -68,25 +70,26 @@ def _expire(sql: sqlite3.Connection, oldest_ms: int) -> bool:
     return False
 
 
-def _evict(sql: sqlite3.Connection, size_bytes: int) -> bool:
+def _evict(sql: sqlite3.Connection) -> int:
     """Removes the oldest runs, or replaced definitions, of the namespace that has the most."""
-    largest = "SELECT kind, namespace FROM usage WHERE bytes > 0 ORDER BY bytes DESC LIMIT 1"
-    if (found := sql.execute(largest).fetchone()) is None:
-        return False
-    table, namespace = found
+    largest = "SELECT kind, namespace, max(bytes) FROM usage"
+    table, namespace, held_bytes = sql.execute(largest).fetchone()
+    if not held_bytes:
+        return 0
     oldest = sql.execute(
-        f"SELECT rowid, {_AGES_FROM[table]} AS time, length(record) "  # noqa: S608
-        f"FROM {table} INDEXED BY {table}_by_end "
-        f"WHERE time >= 0 AND namespace = ? ORDER BY time LIMIT {STEP_ROWS}",
+        f"SELECT rowid, {_AGES_FROM[table]} AS time, length(record) FROM {table} "  # noqa: S608
+        f"WHERE namespace = ? AND time NOTNULL ORDER BY time LIMIT {STEP_ROWS}",
         (namespace,),
-    ).fetchall()
-    for row, time_ms, length in oldest:
-        sql.execute(f"DELETE FROM {table} WHERE rowid = ?", (row,))  # noqa: S608
-        size_bytes -= length
-        if size_bytes <= 0 or row == oldest[-1][0]:
-            raise_floor(sql, Floor(table, namespace, time_ms))
-            break
-    return bool(oldest)
+    )
+    rows, left_bytes = [], held_bytes * EVICTED_SHARE
+    while left_bytes > 0 and (row := oldest.fetchone()):
+        rows.append(row)
+        left_bytes -= row[2]
+    oldest.close()
+    if rows:
+        sql.executemany(f"DELETE FROM {table} WHERE rowid = ?", (row[:1] for row in rows))  # noqa: S608
+        raise_floor(sql, Floor(table, namespace, rows[-1][1]))
+    return len(rows)
 
 
 def current_jobs(database: Database, after: str) -> list[tuple[str, int, int, int]]:
@@ -110,19 +113,16 @@ def end_jobs(database: Database, jobs: list[tuple[str, int]], time_ms: int) -> N
             mark_gone(sql, job, uid, time_ms)
 
 
-def offboard(database: Database, namespace: str, time_ms: int) -> bool:
-    """Removes definitions of deleted jobs that were created by then. True if more may be left."""
+def offboard(database: Database, namespace: str, time_ms: int, skew_ms: int) -> bool:
+    """Removes the definitions of jobs that were created by then. True if more may be left.
+
+    If one of those jobs still existed, the policy may have been removed by mistake, so all stay.
+    """
+    old = "SELECT rowid FROM definitions WHERE job > ? AND job < ? AND create_ms <= ?"
+    bounds = f"{namespace}/", f"{namespace}0", time_ms  # "0" is the character after "/"
     with database.transaction() as sql:
-        return sql.execute(_OFFBOARD, (namespace, time_ms, STEP_ROWS)).rowcount == STEP_ROWS
-
-
-# "0" is the character after "/".
-_OFFBOARD = """
-DELETE FROM definitions WHERE rowid IN (
-    SELECT rowid FROM definitions AS old
-    WHERE job > ?1 || '/' AND job < ?1 || '0' AND create_ms <= ?2 AND (
-        SELECT uid != old.uid OR replaced_ms NOTNULL FROM definitions
-        WHERE job = old.job ORDER BY time_ms DESC, version DESC LIMIT 1
-    ) LIMIT ?3
-)
-"""
+        kept = f"{old} AND (replaced_ms ISNULL OR replaced_ms > ?) LIMIT 1"
+        if database.value(kept, *bounds, time_ms + skew_ms):
+            return False
+        step = f"DELETE FROM definitions WHERE rowid IN ({old} LIMIT {STEP_ROWS})"  # noqa: S608
+        return sql.execute(step, bounds).rowcount == STEP_ROWS

@@ -72,12 +72,12 @@ class Upkeep:
             pass
         marks, done = self._replica.state.access.offboarded, self._offboarded
         if marks != done and await archive.flush(PAUSE_S):
-            marks = dict(marks)
+            marks, skew_ms = dict(marks), self._replica.clock.max_skew_ms
             async for part in TimeSlice(self._replica.clock).parts(marks.items()):
                 for name, time_ms in part:
                     is_due = done.get(name) != time_ms
-                    while is_due and await archive.change(removing.offboard, name, time_ms):
-                        pass
+                    while is_due:
+                        is_due = await archive.change(removing.offboard, name, time_ms, skew_ms)
             done.clear()
             done.update(marks)
 
@@ -166,7 +166,8 @@ class Upkeep:
         """Finds the jobs that were deleted within a gap, or lost in a restore."""
         archive, after = self._archive, ""
         while rows := await archive.change(removing.current_jobs, after):
-            missing = [(job, uid) for job, uid, *row in rows if self._is_missing(job, uid, *row)]
+            parts = TimeSlice(self._replica.clock).parts(rows)
+            missing = [row[:2] async for part in parts for row in part if self._is_missing(*row)]
             if missing and (newest := self._newest(archive.contents)):
                 await archive.change(removing.end_jobs, missing, newest.from_ms or newest.to_ms)
             after = rows[-1][0]

@@ -56,6 +56,7 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
                 and record.id not in access.tokens
             ):
                 access.token_uses[record.id] = 0
+    policies = [access.policy(r.name) for _, r, _ in changes if isinstance(r, NamespacePolicy)]
     for _, record, removed in changes:
         if isinstance(record, Binding):
             access.sign_ins.remove_binding(record.name)
@@ -69,16 +70,20 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
             del access.namespaces[record.name]
         if isinstance(record, NamespacePolicy):
             state.changed_gates[ScopeKind.NAMESPACE, record.name] = None
-            is_emptied = removed or record == NamespacePolicy(record.name)
-            if is_emptied and state.schema >= schemas.ARCHIVE:
-                _mark_offboarded(state, record.name)
+    for before in policies:
+        _mark_if_offboarded(state, before)
     _drop_tokens(state, {each.record.id for each in changes if isinstance(each.record, Token)})
     checks.remember(state, command.request, "")
     return Applied(tuple(change.text for change in changes))
 
 
-def _mark_offboarded(state: State, namespace: str) -> None:
-    marks = state.access.offboarded
+def _mark_if_offboarded(state: State, before: NamespacePolicy) -> None:
+    access, marks, namespace = state.access, state.access.offboarded, before.name
+    empty = NamespacePolicy(namespace)
+    if state.schema < schemas.ARCHIVE or before == empty or access.policy(namespace) != empty:
+        return
+    if not (access.enabled or before.queues):
+        return  # Without access control, a team that has lost only its quotas still works.
     marks.pop(namespace, None)
     marks[namespace] = state.time_ms
     if len(marks) > RECORDS_MAX:
