@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from datetime import timedelta
 from itertools import pairwise
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -15,8 +16,9 @@ from tests.scheduler_sim.simulation import play
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron
-from tocsin.types import Job, OverlapPolicy, RetryPolicy
+from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
+from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import paces
 from tocsin_node.service.workers.stream import SessionStream
 
@@ -263,3 +265,33 @@ def test_a_resting_worker_drains_at_once(connected):
         assert sim.run_until(lambda: worker.dead, 0.1)
 
     run(script)
+
+
+def test_ready_runs_and_near_timers_are_imminent_and_far_timers_are_not():
+    def script(sim):
+        delays = {"far": 3_600, "ready": 0, "near": 60, "nearer": 50}
+        for name, seconds in delays.items():
+            create(sim, name, name)
+            call(sim, sim.client.trigger(f"default/{name}", delay=timedelta(seconds=seconds)))
+        sim.run_for(8)
+        is_imminent = sim.cluster.leader.group.dispatcher.paces.has_imminent_runs
+        assert [q for q in delays if not is_imminent(SimpleNamespace(queues=[q]))] == ["far"]
+
+    with paced(interval_s=1, return_s=1):
+        play(1, script=script, checks=())
+
+
+def test_a_job_is_not_blocked_while_the_fleet_returns(monkeypatch):
+    def script(sim):
+        create(sim, "tick", "red", schedules=[Cron("*/3 * * * * *")])
+        notify = Job(name="default/ops", handler="one", queue="red", notify=Notify(["BLOCKED"]))
+        call(sim, sim.client.create_job(notify))
+        sim.run_for(8)
+        fail_over(sim, silent=False)
+        create(sim, schedules=[Cron("*/3 * * * * *")])
+        assert not sim.run_until(lambda: sim.history.state.incidents.by_namespace, 15)
+        assert sim.run_until(lambda: sim.history.state.incidents.by_namespace, 25)
+
+    monkeypatch.setattr(incidents, "LASTS_MS", 1_000)
+    with paced(interval_s=1, return_s=5):
+        play(1, script=script, checks=())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
@@ -49,6 +49,18 @@ class PrunedHeap(Generic[_Item]):
     def pop(self) -> _Item:
         """Removes and returns the least item."""
         return heappop(self._with_first())
+
+    def up_to(self, key: Any) -> Iterator[_Item]:
+        """Yields the items whose first value is at most `key`, in no order.
+
+        If the heap changes meanwhile, some may be missed or repeated.
+        """
+        for heap in (self._old, self._new):
+            branches = [0]
+            while branches:
+                if (at := branches.pop()) < len(heap) and heap[at][0] <= key:
+                    branches += (2 * at + 1, 2 * at + 2)
+                    yield heap[at]
 
     def _with_first(self) -> list[_Item]:
         old, new = self._old, self._new

@@ -81,7 +81,7 @@ class Dispatcher(LeaderLoop):
         self.sessions = Sessions(
             self._placement.ready, self.holders, leases, Returns(replica.clock), self._wake.set
         )
-        self.paces = Paces(replica, self.sessions)
+        self.paces = Paces(replica, self.sessions, lambda: self._placement)
         # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
         self._later: deque[str] = deque()  # those that are left to load between grants

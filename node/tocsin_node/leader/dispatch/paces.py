@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import enum
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.returns import CONNECT_MS
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.leader.loop import LeaderLoop
@@ -56,9 +57,11 @@ class Pace(NamedTuple):
 class Paces(LeaderLoop):
     """Paces sessions. The loop looks for imminent runs, and sleeps while nobody asks about them."""
 
-    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+    def __init__(
+        self, replica: Replica, sessions: Sessions, placement: Callable[[], Placement]
+    ) -> None:
         super().__init__("paces")
-        self._replica, self._sessions = replica, sessions
+        self._replica, self._sessions, self._placement = replica, sessions, placement
         self._ranks: list[set[Session]] = [set() for _ in Rank]
         self._imminent: set[str] = set()  # queues
 
@@ -67,7 +70,7 @@ class Paces(LeaderLoop):
         state, count = self._replica.state, len(self._sessions)
         shards = len(state.sharding.active()) or 1
         self.forget(session)
-        if count * shards <= UNPACED_MAX:
+        if count * shards <= UNPACED_MAX and not self._sessions.returns.awaits_fleet():
             return None
         is_unused = shards > 1 and state.links.queue_jobs.keys().isdisjoint(session.queues)
         rank = Rank.SPARE if is_unused else self._rank(session, has_leases=has_leases)
@@ -119,14 +122,10 @@ class Paces(LeaderLoop):
         await asyncio.sleep(min(rest_ms, SCAN_MS_MAX) / 1_000)
 
     def _scan(self, until_ms: int, queues: set[str]) -> Iterator[None]:
-        state = self._replica.state
-        for jobs in state.due.walk(until_ms, SCAN_STEP):
+        for jobs in self._replica.state.due.walk(until_ms, SCAN_STEP):
             queues.update([job.template.queue for job in jobs])
             yield
-        for run in map(state.runs.get, list(state.waiting)):
-            if run is not None and run.stage.ready_time_ms <= until_ms:
-                queues.add(run.template.queue)
-            yield
+        yield from map(queues.add, self._placement().queues_due(until_ms))
 
 
 def _interval_ms(sessions: int) -> int:

@@ -128,6 +128,12 @@ class Placement:
         times = delayed_ms, self.capacity.next_refill_ms()
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
+    def queues_due(self, until_ms: int) -> Iterator[str]:
+        """Yields the queues of runs that are ready or will be by then, and "" after other steps."""
+        yield from self.ready.queues()
+        for _, ticket in self._delayed.up_to(until_ms):
+            yield ticket.spec.queue if ticket.place is DELAYED else ""
+
     # -- following the state -----------------------------------------------------------------------
 
     def place(self, runs: Iterable[Run], *, not_before_ms: int = 0) -> None:

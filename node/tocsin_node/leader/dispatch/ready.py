@@ -238,6 +238,12 @@ class ReadyOrder:
     def oldest_due_time_ms(self) -> int | None:
         return min(self._due_counts, default=None)
 
+    def queues(self) -> Iterator[str]:
+        """Yields the queues whose pools may have ready runs, and "" for each of the others."""
+        for (queue, _, _), pool in list(self._pool_by_key.items()):
+            has_runs = pool.unserved or any(level.queues for level in pool.levels.values())
+            yield queue if has_runs else ""
+
     # -- offers and pools --------------------------------------------------------------------------
 
     def add_offer(self, offer: Offer) -> None:
