@@ -4,9 +4,18 @@ import asyncio
 import shutil
 from datetime import UTC, datetime
 
+import pytest
+
+from tests.shards.test_backup_settlement import JOBS, History
 from tests.shards.test_sharded_backup import fill, stop, tocsin
 from tests.support.shards import sharded
 from tocsin import Job
+from tocsin_node.core import snapshot
+from tocsin_node.raft.storage.disk import READ_ONLY
+from tocsin_node.raft.storage.records import Base
+from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.recovery.backups import BackupError
+from tocsin_node.shards.backup import bundle, namespace
 
 
 async def test_both_reach_every_shard(tmp_path, monkeypatch):
@@ -39,3 +48,27 @@ async def test_both_reach_every_shard(tmp_path, monkeypatch):
         assert [run for job in done["skipped"] for run in job["runs"]] == due
         async with cluster.client() as client:
             assert [run.name async for run in client.list_runs("", "state=PENDING")] == [timer.name]
+
+
+def test_a_namespace_is_read_from_a_staged_copy(tmp_path):
+    history = History(1, 2)
+    epoch = history.stage()
+    staged = history.points[2][-1]
+    history.finish(epoch)
+
+    def read(target):
+        parts = {}
+        for shard, data in enumerate((history.points[0][-1], history.points[1][-1], target)):
+            (folder := tmp_path / str(shard)).mkdir(exist_ok=True)
+            state, store = (
+                snapshot.restore(data),
+                SnapshotStore(folder, cluster_id="c", disk=READ_ONLY),
+            )
+            file = store.write(Base(state.log_index, 1), snapshot.capture(state).chunks()).path
+            (parts[shard],) = bundle.parts(file)
+        bundle.write(tmp_path / "backup", parts)
+        return {each.job.name for each in namespace.read(tmp_path / "backup", "a").jobs}
+
+    with pytest.raises(BackupError, match="no complete copy"):
+        read(history.points[2][0])
+    assert read(staged) == {name for name in JOBS if name.startswith("a/")}

@@ -84,7 +84,9 @@ class Audit(View):
             assert not audit.fault_count, f"{audit.name} has the faults {audit.faults}"
             if not self.sim.jobs[audit.name].schedules:
                 continue
-            for time in self.times(audit.name, 0, ms(audit.from_time)):
+            # A backfill can run times from before the job existed, which no audit covers.
+            first_ms = self.history.jobs[audit.name].create_ms + 1
+            for time in self.times(audit.name, first_ms, ms(audit.from_time)):
                 assert self.may_show(time, "unknown"), f"the audit begins after {time}"
             times = self.times(audit.name, ms(audit.from_time) + 1, ms(audit.through_time))
             assert audit.occurrence_count == len(times), f"{audit} should count {len(times)} times"
