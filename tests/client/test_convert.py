@@ -18,6 +18,7 @@ MESSAGES = _json.MESSAGES | {
     calendar.CalendarApplied: calendar_pb2.UpdateCalendarResponse,
     diagnostics.ArchiveStatus: cluster_pb2.ArchiveStatus,
     diagnostics.DiskProbe: cluster_pb2.DiskProbe,
+    diagnostics.ExpiringToken: cluster_pb2.ExpiringToken,
     diagnostics.NodeDiagnostics: cluster_pb2.GetDiagnosticsResponse,
     diagnostics.StallGroup: job_pb2.ListStallsResponse.Group,
     diagnostics.StateDigest: cluster_pb2.StateDigest,

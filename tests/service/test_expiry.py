@@ -23,6 +23,7 @@ from tocsin_node.core.access import Principal, Token
 from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.snapshot import capture, restore_chunks
 from tocsin_node.monitoring import expiry
+from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.raft.engine import SnapshotFailed
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access import service as access_service
@@ -140,6 +141,10 @@ async def test_the_records_outlive_the_node_that_made_them(tmp_path, at_once, sh
             ({"principal": "used", "token_id": used.token.id}, at_once.timestamp()),
             ({}, pytest.approx(at_once.timestamp() - 86_400, abs=300)),
         ]
+        metrics = Metrics(leader.group.replica, address="", load=leader.group.load)
+        metrics.refresh()
+        active = metrics.registry.get_sample_value("tocsin_shard_active", {"id": "1", "shard": "0"})
+        assert active == (1 if shards > 1 else None)
         report = await admin.node_diagnostics(leader.node.api_address)
         (old,) = _expiry.backups([replace(report, backup_age=timedelta(hours=49))])
         assert old.level == "warning"
