@@ -22,10 +22,11 @@ MESSAGES = _json.MESSAGES | {
     diagnostics.NodeDiagnostics: cluster_pb2.GetDiagnosticsResponse,
     diagnostics.StallGroup: job_pb2.ListStallsResponse.Group,
     diagnostics.StateDigest: cluster_pb2.StateDigest,
+    types.ArchiveReach: run_pb2.ArchiveReach,
     types.JobTimes: job_pb2.JobTimes,
 }
-# `tests/test_job_definition.py` covers the fields of a job.
-READ = [kind for kind in MESSAGES if kind is not types.Job]
+# `tests/test_job_definition.py` covers the fields of a job, of which a change holds two.
+READ = [kind for kind in MESSAGES if kind not in (types.Job, types.JobChange)]
 # These have no message with the same fields.
 BUILT_BY_HAND = {
     *(access.AccessPolicy, access.IssuedToken, types.Applied, types.Backup, types.ExportPage),

@@ -69,7 +69,7 @@ async def read(
         try:
             if await _fill(found, archive, parent, wanted, page=page, until=until):
                 found.scanned, found.response.caught_up = max(after, until), until == applied
-        except TimedOut:
+        except (TimedOut, TimeoutError):
             if found.scanned == after:
                 raise
     found.response.reach.CopyFrom(archive.reach)

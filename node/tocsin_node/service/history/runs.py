@@ -133,7 +133,7 @@ class ArchivedRuns(Reading):
                         runs[position], last = self.shown(run), position
                         if not page.takes(runs[position].ByteSize()):
                             break
-            except TimedOut:
+            except (TimedOut, TimeoutError):
                 if last is None:
                     raise
                 end = max(last, end or last)  # The next page continues the search.
