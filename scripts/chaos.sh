@@ -27,6 +27,7 @@ stages=(
   --stage commands "TOCSIN_COMMAND_REPEATS=20 $pytest tests/supervisor/test_like_cron.py -q"
   --stage damage "$pytest tests/chaos/test_raft.py -k damage -s"
   --stage power "$pytest tests/chaos/test_power_loss.py -s"
+  --stage upgrade "$pytest tests/chaos/test_held_shards.py -s"
   --stage shapes "$pytest tests/chaos/test_shapes.py -s"
   --stage fleet "$fleet overload && $fleet failover && $fleet dead && $fleet haproxy"
   --stage soak "$pytest tests/chaos/test_soak.py -s"

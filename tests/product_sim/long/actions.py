@@ -68,13 +68,36 @@ def restore(sim, job):
         worker.kill(silent=False)
     sim.history.catch_up()
     sim.history.restore(sim.backup)
-    sim.backup, sim.cluster.incarnation = None, f"{sim.number():032x}-paused"
+    is_safe = sim.seed % 3 == 0
+    suffix = "-safe-paused" if is_safe else "-paused"
+    sim.backup, sim.cluster.incarnation = None, f"{sim.number():032x}{suffix}"
     sim.cluster.start()
     sim.wait_for_leader()
+    if is_safe:
+        pass_safe_mode(sim, job)
     sim.call(None, "reactivate_tokens", sim.call(None, "get_access").tokens)
     if sim.rng.random() < 0.6:
         sim.plan(sim.rng.choice((0, 20 * MINUTE_MS)), skip_until, sim, until_ms)
     sim.plan(sim.some_periods(job), resume_everything, sim)
+
+
+def pass_safe_mode(sim, job):
+    """No leader decides a time or changes a run in safe mode, and neither does a pause."""
+
+    def work():
+        state = sim.cluster.leader.group.replica.state
+        # Any entry can evict finished runs.
+        unfinished = [run for _, run in sorted(state.runs.items()) if run.stage.end_time_ms is None]
+        return unfinished, {name: each.mark_time_ms for name, each in state.jobs.items()}
+
+    restored = work()
+    fail_over(sim, job)
+    sim.call(None, "pause_job", job)
+    sim.run_for(3)
+    if work() != restored:
+        sim.fail("the leader worked in safe mode")
+    sim.call(None, "delete_queue", "tocsin-safe-mode")
+    sim.run_for(0.2)
 
 
 def skip_until(sim, until_ms):

@@ -187,6 +187,8 @@ class Recovery(Check):
                     time.result = "handled"
                 for run in (run for run in time.unfinished if run.is_first):
                     shown = run.shown
+                    if shown.stage.hand_retry_count:  # recovery.md: repairs still run
+                        continue
                     is_whole = shown.nominal_time_ms <= last_ms < shown.covers_to_ms
                     assert is_whole or shown.attempts or shown.cancel_requested, (
                         f"{time} runs again"
