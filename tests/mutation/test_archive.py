@@ -1,0 +1,30 @@
+"""The simulation with archives finds planted faults."""
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.product_sim.archived import play_sharded
+from tocsin_node.archive import reading, removing, writing
+from tocsin_node.archive.upkeep import Upkeep
+
+SEEDS = seeds(play_sharded, 30)
+
+MUTATIONS = (
+    Mutation("a replay doubles runs", writing._add_runs, "zip(repeated)", "()", noticed_by=SEEDS),
+    Mutation("deleted runs stay", removing.trim, "_sweep(sql) or ", "", noticed_by=SEEDS),
+    Mutation(
+        "a refill stops after one page", reading.page, "if is_cut:", "if False:", noticed_by=SEEDS
+    ),
+    Mutation(
+        "a move counts as a deletion",
+        Upkeep._is_missing,
+        " and state.sharding.owns(namespace_of(name))",
+        "",
+        noticed_by=SEEDS,
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=AssertionError)
