@@ -8,6 +8,7 @@ import shutil
 import signal
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +18,9 @@ from tests.support.cluster import SETTINGS, ProcessCluster
 from tests.support.shards import sharded
 from tocsin import AsyncClient, Job, Worker
 from tocsin.access import AccessPolicy, NamespacePolicy
+from tocsin.cli.doctor import _print
+from tocsin.cli.doctor._archive import archives
+from tocsin.diagnostics import ArchiveStatus
 from tocsin_node.archive import archive, feed, processes, upkeep
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable, decode_run
@@ -262,3 +266,17 @@ async def test_a_node_that_lost_its_disk_rejoins_and_doctor_shows_its_archive(tm
         ]
     finally:
         scratch.stop()
+
+
+def test_doctor_suggests_an_archive_and_warns_of_gaps_and_nodes_without_one(capsys):
+    def check(*statuses):
+        return list(
+            archives([SimpleNamespace(node_id=f"n{n}", archive=s) for n, s in enumerate(statuses)])
+        )
+
+    off, on = ArchiveStatus(), ArchiveStatus(enabled=True)
+    assert check(None) == []
+    levels = [each.level for each in check(on, off, replace(on, gap_count=1))]
+    assert levels == ["ok", "warning", "warning"]
+    _print(check(off, off), wide=False)
+    assert "archive: {enabled: true}" in capsys.readouterr().out

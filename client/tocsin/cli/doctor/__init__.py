@@ -65,14 +65,15 @@ def _print(findings: Sequence[Finding], *, wide: bool) -> None:
     for check in dict.fromkeys(each.check for each in findings):
         group = [each for each in findings if each.check == check]
         passed = [each.subject for each in group if each.level is Level.OK]
-        if passed and not wide:
+        shows_figures = wide or check == "archive"  # which also passes if it is off
+        if passed and not shows_figures:
             click.echo(f"{Level.OK:8} {check:13} {_output.safe(', '.join(passed))}")
         rest: list[Finding] = []
         if check in FLEET_CHECKS and len(group) > SHOWN_MAX and not wide:
             group.sort(key=lambda each: each.level is not Level.FAILED)
             group, rest = group[:SHOWN_MAX], group[SHOWN_MAX:]
         for each in group:
-            if wide or each.level is not Level.OK:
+            if shows_figures or each.level is not Level.OK:
                 text = _output.safe(f"{each.subject}: {each.message}")
                 click.echo(f"{each.level:8} {check:13} {text}")
             if each.fix:
