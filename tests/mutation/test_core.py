@@ -431,7 +431,7 @@ MUTATIONS = (
     Mutation(
         "a skipped occurrence is retried",
         runs.cannot_retry,
-        "run.nominal_time_ms is not None and run.reason == LAPSED",
+        "run.reason == LAPSED",
         "False",
     ),
     # -- the start deadline
