@@ -61,7 +61,9 @@ def test_an_extracted_backup_equals_an_online_one(killed, folder, tmp_path, dama
     assert len(backups.extract(folder, tmp_path / "out")) == damaged
     assert fingerprint(folder) == before
     found = backups.check(tmp_path / "out")
-    assert found == backups.check(killed / "online")
+    # The last entry records the online backup.
+    backups.extract(folder, tmp_path / "earlier", found.index)
+    assert backups.check(tmp_path / "earlier") == backups.check(killed / "online")
     assert (found.job_count, found.run_count) == (2, 1)
     assert (tmp_path / "out").stat().st_mode & 0o777 == 0o600
 
