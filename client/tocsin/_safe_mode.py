@@ -1,4 +1,4 @@
-"""The name by which nodes and clients recognize safe mode."""
+"""The name by which clients recognize safe mode."""
 
 # `tocsin restore --safe-mode` pauses this queue, and the mode lasts until that pause ends.
 SAFE_MODE_QUEUE = "tocsin-safe-mode"

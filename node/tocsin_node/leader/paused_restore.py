@@ -10,12 +10,11 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin_node.core.command import PauseGate, RequestKey
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits, utc_text
 from tocsin_node.core.store.state import State
-from tocsin_node.raft.storage.backup import SAFE_SUFFIX
+from tocsin_node.raft.storage.backup import SAFE_MODE_QUEUE, SAFE_SUFFIX
 from tocsin_node.replica import Replica
 
 # The note on each queue that is paused after a restore. Clients before 0.5.0, and backups from

@@ -411,7 +411,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if old is not None:
             old.close()
         link.open(peer, incarnation)
-        allowed = hello.get("schema", 1)
+        allowed: int = hello.get("schema", 1)
         self.schemas[peer.id] = hello.get("supported", allowed)
         self.held_schemas[peer.id] = allowed if "supported" in hello else 0
         if hello.get("rejoining", False):

@@ -13,7 +13,6 @@ from itertools import islice
 from pathlib import Path
 
 from tocsin._durable import make_folder
-from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
@@ -155,7 +154,7 @@ def plan_start(
 def check_pausable(gates: Iterable[Scope], queues: Iterable[str], incarnation: str) -> None:
     """Raises ValueError if the queues cannot all be paused."""
     if incarnation.endswith(backup.SAFE_SUFFIX):
-        queues = [*queues, SAFE_MODE_QUEUE]
+        queues = [*queues, backup.SAFE_MODE_QUEUE]
     if len({*gates, *((ScopeKind.QUEUE, name) for name in queues)}) > GATES_MAX:
         raise ValueError(
             f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"

@@ -30,6 +30,7 @@ ENTRIES_PER_SECOND = 2**20
 # part of the ID, every node gets it, and nodes that disagree about it refuse each other.
 PAUSED_SUFFIX = "-paused"
 SAFE_SUFFIX = "-safe" + PAUSED_SUFFIX  # the same for safe mode, which also pauses dispatch
+SAFE_MODE_QUEUE = "tocsin-safe-mode"  # Safe mode lasts while this is paused. Clients know the name.
 
 
 def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
