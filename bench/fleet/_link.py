@@ -28,6 +28,7 @@ counts: Counter[str] = Counter()  # of everything that this process has done
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _TLS.check_hostname, _TLS.verify_mode = False, ssl.CERT_NONE
 _TLS.set_alpn_protocols(["h2"])
+_TLS.set_ecdh_curve("prime256v1")  # the default can be a curve that costs both sides much more
 _HEAD = struct.Struct(">IBI")
 
 

@@ -39,8 +39,8 @@ async def main(path: Path) -> None:
                 reads_shards=True,
             )
             tasks.create_task(kind(hello, token, plan["endpoints"]).run())
-            if plan["per_s"]:
-                await asyncio.sleep(began + number / plan["per_s"] - loop.time())
+            if plan["per_s"] and (early_s := began + number / plan["per_s"] - loop.time()) > 0:
+                await asyncio.sleep(early_s)
             while not plan["per_s"] and number - counts["connected"] - counts["refused"] > 30:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
 

@@ -97,9 +97,9 @@ async def overload(options: Namespace) -> Found:
         fleets, offered, carried = [], busy.size, 0
         while (more := max(options.workers, 2 * carried) - offered) > 0:
             more = max(more, 200)
-            fleets.append(company.start_workers(more, first_team=offered, paced=False, per_s=200))
+            fleets.append(company.start_workers(more, first_team=offered, paced=False, per_s=100))
             offered += more
-            await asyncio.sleep(more / 200)
+            await asyncio.sleep(more / 100)
             found = await period(company, options.seconds, busy, *fleets)
             carried = found["connected"]
         status = await company.status()
