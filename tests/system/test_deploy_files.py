@@ -105,14 +105,15 @@ def test_no_file_can_found_a_second_cluster():
     assert [path for path in files if "--new-cluster" in path.read_text()] == []
 
 
-def evaluate(folder, series, expression, minutes, expected):
+def evaluate(folder, series, expression, minutes, expected, *, every="1m"):
     """Checks the samples of an expression, by labels, after some minutes of the series."""
     samples = [{"labels": labels, "value": value} for labels, value in expected.items()]
     check = {"expr": expression, "eval_time": f"{minutes}m", "exp_samples": samples}
     inputs = [{"series": name, "values": values} for name, values in series.items()]
     tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}]
     rules = [str(DEPLOY / "prometheus/alerts.yml")]
-    (folder / "test.yml").write_text(yaml.safe_dump({"rule_files": rules, "tests": tests}))
+    plan = {"rule_files": rules, "evaluation_interval": every, "tests": tests}
+    (folder / "test.yml").write_text(yaml.safe_dump(plan))
     assert "SUCCESS" in run("promtool", "test", "rules", folder / "test.yml").stdout
 
 
@@ -189,7 +190,7 @@ def test_the_autoscaling_queries_add_up_the_shards_across_a_leader_change(tmp_pa
 def test_a_schema_that_is_held_for_a_week_raises_an_alert(tmp_path, held, days, fires):
     series = {'tocsin_schema_held{job="tocsin"}': f"{held}x{days * 1440}"}
     firing = 'count(ALERTS{alertname="TocsinSchemaHeld", alertstate="firing"})'
-    evaluate(tmp_path, series, firing, days * 1440, {"{}": 1} if fires else {})
+    evaluate(tmp_path, series, firing, days * 1440, {"{}": 1} if fires else {}, every="12h")
 
 
 def test_each_alert_fires_only_when_it_should(tmp_path):
