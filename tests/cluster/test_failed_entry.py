@@ -74,7 +74,7 @@ async def test_a_cluster_recovers_from_an_entry_that_raises(cluster, tmp_path, s
     )
     assert "fails at Fire of bravo/odd\n" in done.stderr
     assert any("bravo/odd" in each["names"] for each in json.loads(done.stdout)["leftOut"])
-    for folder in list(data.glob("n1*")):
+    for folder in [data / "n1", *data.glob("n1.shard-*")]:
         folder.rename(tmp_path / f"old-{folder.name}")
     succeed(cluster, "restore", file, "--safe-mode")
 
