@@ -8,6 +8,7 @@ from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
 
 DIALS_PER_RETURN = 4
+CROWDED_S = 10.0
 
 
 class Paced(Scripted):
@@ -25,16 +26,30 @@ class Paced(Scripted):
     def _turn_s(self) -> float:
         return seconds(self._pace.return_after) if self._is_resting() else 0.0
 
+    def _is_in_crowd(self) -> bool:
+        return self._pace is not None and seconds(self._pace.return_after) > 0
+
+    def _expect_first_frame(self) -> None:
+        if self._is_in_crowd():
+            self._after(CROWDED_S, self._give_up)
+        else:
+            super()._expect_first_frame()
+
     async def _find_successor(self, silent: Link) -> None:
-        if not self._turn_s():
+        if not self._is_in_crowd():
             await super()._find_successor(silent)
 
     def _pause_s(self, failure: Failure, pause_s: float) -> float:
         self._failed_dials = 0 if self._is_welcomed else self._failed_dials + 1
-        has_waited = self._is_welcomed and failure.code == "DEADLINE_EXCEEDED"
+        is_direct = failure.metadata.get("leader_id") == "direct"
+        has_waited = self._is_welcomed and (failure.code == "DEADLINE_EXCEEDED" or is_direct)
         is_due = self._failed_dials % DIALS_PER_RETURN == 0 and failure.reason != "OVERLOADED"
         if self._turn_s() and is_due and not has_waited:
-            return max(pause_s, self._turn_s())
+            for address in list(self._links):
+                self._retire(address)
+            now = self._loop.time()
+            asked_s = min(self._sent_s.values(), default=now) if self._is_welcomed else now
+            return max(pause_s, self._turn_s() - (now - asked_s))
         return super()._pause_s(failure, pause_s)
 
     def _look_up(self) -> None:

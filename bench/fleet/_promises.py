@@ -41,7 +41,7 @@ async def _survive(company: Company, options: Namespace, **way: list[str]) -> Fo
     await company.start_tick()
     busy = await start_long_attempts(company, options.workers // 10, hosts=True, **way)
     rest = company.start_workers(
-        options.workers - busy.size, first_team=busy.size, hosts=True, per_s=1_000, **way
+        options.workers - busy.size, first_team=busy.size, hosts=True, **way
     )
     await rest.connected()
     teams = range(busy.size, min(options.teams, options.workers), 20)
@@ -97,9 +97,11 @@ async def overload(options: Namespace) -> Found:
         fleets, offered, carried = [], busy.size, 0
         while (more := max(options.workers, 2 * carried) - offered) > 0:
             more = max(more, 200)
-            fleets.append(company.start_workers(more, first_team=offered, paced=False, per_s=100))
+            fleets.append(
+                company.start_workers(more, first_team=offered, paced=False, per_s=options.rate)
+            )
             offered += more
-            await asyncio.sleep(more / 100)
+            await asyncio.sleep(more / options.rate)
             found = await period(company, options.seconds, busy, *fleets)
             carried = found["connected"]
         status = await company.status()

@@ -205,7 +205,7 @@ class Scripted:
         self._address, self._is_welcomed = address, False
         self._is_relayed = self._leader not in ("", address)
         self._failure: asyncio.Future[Failure] = self._loop.create_future()
-        self._after(SUSPECT_S, self._suspect)
+        self._expect_first_frame()
         stream = self._loop.create_task(self._stream(self._link(address)))
         failure = await self._failure
         stream.cancel()
@@ -214,6 +214,9 @@ class Scripted:
         counts["connected"] -= self._is_welcomed
         counts["dropped"] += self._is_welcomed
         return failure
+
+    def _expect_first_frame(self) -> None:
+        self._after(SUSPECT_S, self._suspect)
 
     def _end(self, code: str, **details) -> None:
         if not self._failure.done():

@@ -21,6 +21,7 @@ from tocsin_node.runtime.ports import free_ports
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
+from tocsin_node.service.workers.service import WorkerService
 
 
 def metrics(node: Node, address: str = "127.0.0.1:1") -> Metrics:
@@ -188,6 +189,8 @@ async def test_what_the_pages_name_is_measured() -> None:
         usage = UsageMetrics(UsageService(node.replica, slices), slices)
         families = [*metrics(node).registry.collect(), *await usage.of_queues()]
         families += await usage.of_namespaces()
+        workers = WorkerService(node.replica, node.dispatcher, node.leases)
+        families += await workers.admission.metrics()
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
     for page in ("operations/monitoring", "guide/notifications"):
         text = (ROOT / "docs" / f"{page}.md").read_text()

@@ -20,6 +20,7 @@ log = logging.getLogger("tocsin.worker")
 
 HOME = 0  # the shard that every cluster has
 FIRST_FRAME_WITHIN = 3.0  # seconds to wait for a node's first frame after dialling it
+CROWDED_FIRST_FRAME_WITHIN = 10.0  # the same, while many workers may be returning
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 # Seconds between two checks of deadlines, and so the longest that a passed deadline goes unnoticed.
 TICK = 0.25
@@ -65,6 +66,7 @@ class Connection:
         self._is_idle = is_idle
         self._asked_time: float | None = None  # of the first heartbeat since the last frame
         self._watch = asyncio.Event()  # wakes `watch_silence`
+        self._awaits_turn = False
         self._dials_left = 0  # before the next wait for this worker's turn
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
@@ -120,6 +122,19 @@ class Connection:
         """The seconds by which this worker lets others reach a new leader first."""
         return self.pace.return_after if self.pace is not None and self._is_idle() else 0.0
 
+    def _is_in_crowd(self) -> bool:
+        """Whether so many workers may return with this one that impatience would swamp the nodes.
+
+        Each search for a leader, and each dial that times out, costs new TLS handshakes.
+        """
+        return self.pace is not None and self.pace.return_after > 0
+
+    async def close_until_turn(self) -> None:
+        """Closes the channels of a worker that now waits for its turn, or gRPC would redial."""
+        if self._awaits_turn:
+            self._awaits_turn = False
+            await self._pool.close_unused()
+
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
         self._welcomed = False
@@ -127,11 +142,12 @@ class Connection:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
         stream = self._pool.session(await self._pool.choose(self._avoid))
-        stream.suspects_silence = not self._turn()
+        stream.suspects_silence = not self._is_in_crowd()
+        within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
         if self.pace is not None:
             hello.fleet_return.FromSeconds(round(self.pace.fleet_return))
         try:
-            async with asyncio.timeout(FIRST_FRAME_WITHIN):
+            async with asyncio.timeout(within):
                 hello_sent = self._clock()
                 # A follower may end the stream before this write. Ignore that error, because the
                 # read below still returns the follower's redirect to the leader.
@@ -206,8 +222,11 @@ class Connection:
         if self._turn() and failure.reason != "OVERLOADED":
             self._dials_left -= 1
             if self._dials_left <= 0:
-                self._dials_left = DIALS_PER_TURN
-                return max(again.pause, self._turn())
+                self._dials_left, self._awaits_turn = DIALS_PER_TURN, True
+                # A stream can break while the worker already waits on it for its turn.
+                since = self._asked_time if self._welcomed else None
+                waited = 0.0 if since is None else self._clock() - since
+                return max(again.pause, self._turn() - waited)
         just_left = self._left is not None and self._clock() - self._left[0] < CONFIRM_WITHIN
         if just_left and failure.code == "UNAVAILABLE":
             return min(again.pause, URGENT_PAUSE_MAX)
@@ -251,7 +270,7 @@ class Connection:
                 return reason
             if self.pace is None:
                 continue
-            if silence >= SUSPECT_AFTER and not self._turn():
+            if silence >= SUSPECT_AFTER and not self._is_in_crowd():
                 stream.suspect()
             elif since is None:
                 await self._pool.close_unused(keep=self._pool.leader)  # a relayed stream needs it

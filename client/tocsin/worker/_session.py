@@ -316,7 +316,9 @@ class Session:
             failure = await self._run_stream()
             if failure is None or self._is_done():
                 return
-            await self._pause(self._connection.failed(failure))
+            pause = self._connection.failed(failure)
+            await self._connection.close_until_turn()
+            await self._pause(pause)
 
     async def _pause(self, seconds: float) -> None:
         """Waits before dialling again. Returns early if the drain completes."""

@@ -27,7 +27,7 @@ INTERVAL_MS_MAX = 30_000  # half of the usual idle timeout of proxies
 LEASED_INTERVAL_MS_MAX = 2_500  # half of the longest step at which a lease's silence is logged
 JITTER = 0.1  # the fraction by which an interval may be shortened
 RETURNS_AT_ONCE = 50
-RETURNS_PER_S = 166  # each costs the nodes about 4 ms
+RETURNS_PER_S = 50  # or more, to fit `RETURN_MS_MAX`; each costs the nodes up to 15 ms
 RETURN_MS_MAX = 60_000
 FREQUENT_MS = 15_000  # two assignments within this time make a worker's runs frequent
 NEAR_MS = 150_000  # how far "recent" and "imminent" reach; longer than a scan, interval and return
@@ -82,8 +82,8 @@ class Paces(LeaderLoop):
         slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
         return Pace(
             min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
-            _return_ms(_uniform(ahead, last)),
-            slowest_ms + _return_ms(count) + CONNECT_MS,
+            _return_ms(_uniform(ahead, last), count),
+            slowest_ms + _return_ms(count, count) + CONNECT_MS,
         )
 
     def forget(self, session: Session) -> None:
@@ -132,5 +132,6 @@ def _interval_ms(sessions: int) -> int:
     return min(int(1_000 * sessions / HEARTBEATS_PER_S), INTERVAL_MS_MAX)
 
 
-def _return_ms(place: float) -> int:
-    return min(int(1_000 * max(0, place - RETURNS_AT_ONCE) / RETURNS_PER_S), RETURN_MS_MAX)
+def _return_ms(place: float, count: int) -> int:
+    per_s = max(RETURNS_PER_S, 1_000 * count / RETURN_MS_MAX)
+    return min(int(1_000 * max(0, place - RETURNS_AT_ONCE) / per_s), RETURN_MS_MAX)
