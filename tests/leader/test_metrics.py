@@ -15,6 +15,7 @@ from tests.support.leader import JOB, Node, until, virtual
 from tocsin.v1 import run_pb2, worker_pb2
 from tocsin_node.core.model import RunState
 from tocsin_node.core.snapshot import capture
+from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.ports import free_ports
@@ -191,6 +192,7 @@ async def test_what_the_pages_name_is_measured() -> None:
         families += await usage.of_namespaces()
         workers = WorkerService(node.replica, node.dispatcher, node.leases)
         families += await workers.admission.metrics()
+        families += await expiry.series(node.replica)
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
     for page in ("operations/monitoring", "guide/notifications"):
         text = (ROOT / "docs" / f"{page}.md").read_text()
