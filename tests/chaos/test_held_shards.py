@@ -1,6 +1,5 @@
 """Real shards hold their schema, open in the last release, and are finalized together."""
 
-
 import pytest
 
 from tests.release.test_held_upgrade import assert_release_restores_backup, held

@@ -113,7 +113,8 @@ def test_a_pipeline_treats_earlier_times_as_unknown_until_a_backfill(site, tmp_p
     site(f"{restore} --resume")
     site.advance(at(4))
     assert not site.calls
-    site("job backfill alpha/extract --again --from 2027-03-01T00:30Z")
+    (waiting,) = site.client.list_runs("alpha/a-report")
+    site(waiting.state_reason.partition("if it may not have run: tocsin ")[2].removesuffix(")"))
     site.advance(5)
     assert [ctx.job for ctx, _ in site.calls] == ["alpha/extract", "alpha/a-report"]
 

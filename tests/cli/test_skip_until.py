@@ -194,3 +194,18 @@ def test_a_handled_time_that_the_ledger_forgets_is_not_repaired(site):
     site.client.trigger_many(["a"] * 25)  # They evict its run.
     site.advance(5)
     assert site.client.repair("a", at(1), validate_only=True).jobs[0].unknown_count == 1
+
+
+def test_after_safe_mode_no_advice_skips_work_or_restarts_the_job_at_fault(site):
+    for name in "odd", "good":
+        site.job(name)
+        site.client.trigger(name)
+    site.restore(at(5, 30), "-safe-paused")
+    site("job pause odd --hold")
+    plan = site("cluster resume --dry-run")
+    assert "run default/good: 1 waiting" in plan.stdout
+    assert "keep holding default/odd: 1 waiting" in plan.stdout
+    assert "Do not skip after tocsin backup extract" in plan.stderr
+    site("cluster resume --yes")
+    (held,) = (each.stall for each in site.client.list_stalls() if each.stall.kind == "held")
+    assert held.fix == "once the reason for the pause is gone, run tocsin job resume default/odd"

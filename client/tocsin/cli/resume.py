@@ -49,13 +49,13 @@ class Waiting:
     count: int = 0
     interrupted: int = 0  # leased in the backup
     triggered: int = 0  # that were due before the restore
+    is_held: bool = False
     dependants: list[str] = field(default_factory=list)
     periods: list[Period] = field(default_factory=list)
 
     def __str__(self) -> str:
-        line = (
-            f"run {self.job}: {self.count} waiting, first due {shown_instant(self.first_due_time)}"
-        )
+        verb, due = "keep holding" if self.is_held else "run", shown_instant(self.first_due_time)
+        line = f"{verb} {self.job}: {self.count} waiting, first due {due}"
         return line + (f", {self.interrupted} leased in the backup" if self.interrupted else "")
 
 
@@ -168,6 +168,9 @@ def _waiting(
             if (first := run.covers_from_time) and (last := run.covers_to_time):
                 is_new = restore_time is not None and first > restore_time
                 own.periods.append(Period(first, last, run.covers_count, run.name, is_new))
+    held = {job.name for job in client.list_jobs("", "paused=true") if job.held} if found else ()
+    for own in found.values():
+        own.is_held = own.job in held
     ordered = sorted(found.values(), key=lambda each: (-each.interrupted, each.job))
     return ordered, next(runs, None) is None
 
@@ -225,7 +228,10 @@ def _warnings(
     queues: Sequence[Queue], waiting: Sequence[Waiting], until: datetime | None
 ) -> Iterator[str]:
     if not until and any(each.waiting_run_count for each in queues):
-        yield "these runs may already have run after the backup; --skip-until TIME skips them"
+        text = "these runs may already have run after the backup; --skip-until TIME skips them"
+        if any(each.name == SAFE_MODE_QUEUE for each in queues):
+            text += ". Do not skip after tocsin backup extract: no run started after a failed entry"
+        yield text
         if any(each.dependants for each in waiting):
             yield "tocsin run cancel also drops a run, but starts the jobs with `after: JOB:any`"
     if until and (
@@ -247,6 +253,7 @@ def _json(waiting: Waiting) -> dict[str, Any]:
         "waitingRunCount": waiting.count,
         "interruptedRunCount": waiting.interrupted,
         "dueTriggeredRunCount": waiting.triggered,
+        "held": waiting.is_held,
         "dependants": waiting.dependants,
         "firstDueTime": due and _json_time(due),
         "periods": [

@@ -170,6 +170,10 @@ class Causes:
         if (blockage := self.of_run(run, sees)) is not None:
             fix = self.fix(blockage)
             text = self.describe(blockage) + (f"; run: {fix}" if fix else "")
+            if (root := blockage.gap).why is Why.UNKNOWN:
+                first, last = time_text(root.time_ms), time_text(root.last_ms or root.time_ms)
+                backfill = f"tocsin job backfill {root.job} --again --from {first} --to {last}"
+                text += f" (or, if it may not have run: {backfill})"
         done, total = self.judge.progress(answers)
         return "waits for its needs: " + (f"{done} of {total} done; " if total else "") + text
 

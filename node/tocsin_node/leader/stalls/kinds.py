@@ -36,7 +36,12 @@ QUEUE_PAUSED = Kind("queue_paused", "queue {subject} is paused", "tocsin queue r
 NAMESPACE_PAUSED = Kind(
     "namespace_paused", "namespace {subject} is paused", "tocsin namespace resume {subject}"
 )
-HELD = Kind("held", "some runs are held by a pause", "tocsin job resume {job}", about_job=True)
+HELD = Kind(
+    "held",
+    "some runs are held by a pause",
+    "once the reason for the pause is gone, run tocsin job resume {job}",
+    about_job=True,
+)
 AUTO_PAUSED = Kind(
     "auto_paused",
     "a job was paused automatically after failures",
