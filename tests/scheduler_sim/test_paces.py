@@ -295,3 +295,18 @@ def test_a_job_is_not_blocked_while_the_fleet_returns(monkeypatch):
     monkeypatch.setattr(incidents, "LASTS_MS", 1_000)
     with paced(interval_s=1, return_s=5):
         play(1, script=script, checks=())
+
+
+@pytest.mark.parametrize(("lease_s", "is_patient"), [(5, False), (30, True)])
+def test_a_worker_with_a_short_lease_searches_for_a_leader_even_in_a_crowd(lease_s, is_patient):
+    def script(sim):
+        sim.behaviours = lasting(10)
+        create(sim, lease_duration=timedelta(seconds=lease_s))
+        fleet(sim, 1)
+        connection = trigger(sim)[0].worker.session.home._connection
+        sim.run_for(3)
+        assert connection.pace.return_after > 0
+        assert connection._is_in_crowd() is is_patient
+
+    with mock.patch.object(paces, "_return_ms", return_value=5_000):
+        run(script)

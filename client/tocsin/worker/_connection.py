@@ -21,6 +21,7 @@ log = logging.getLogger("tocsin.worker")
 HOME = 0  # the shard that every cluster has
 FIRST_FRAME_WITHIN = 3.0  # seconds to wait for a node's first frame after dialling it
 CROWDED_FIRST_FRAME_WITHIN = 10.0  # the same, while many workers may be returning
+PATIENT_LEASE_MIN = 20.0  # seconds; a shorter lease could end during the waits of a crowd
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 # Seconds between two checks of deadlines, and so the longest that a passed deadline goes unnoticed.
 TICK = 0.25
@@ -56,6 +57,7 @@ class Connection:
 
     Attributes:
         pace: the leader's latest pace. It outlasts its stream, because it governs reconnecting.
+        lease_durations: returns the durations of the session's leases.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class Connection:
     ) -> None:
         self.frame_time = clock()  # when the last frame arrived
         self.pace: Pace | None = None
+        self.lease_durations: Callable[[], list[float]] = list
         self._is_idle = is_idle
         self._asked_time: float | None = None  # of the first heartbeat since the last frame
         self._watch = asyncio.Event()  # wakes `watch_silence`
@@ -127,7 +130,8 @@ class Connection:
 
         Each search for a leader, and each dial that times out, costs new TLS handshakes.
         """
-        return self.pace is not None and self.pace.return_after > 0
+        has_turn = self.pace is not None and self.pace.return_after > 0
+        return has_turn and all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
 
     async def close_until_turn(self) -> None:
         """Closes the channels of a worker that now waits for its turn, or gRPC would redial."""

@@ -117,6 +117,7 @@ class Session:
         self._shard = shard
         self._closed = False
         self._connection = Connection(pool, clock, shard, self._is_idle)
+        self._connection.lease_durations = lambda: [each.duration for each in self.table.held()]
         self._identity = identity
         self._start = start
         self._lifetime = lifetime
