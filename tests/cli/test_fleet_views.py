@@ -32,6 +32,7 @@ def fleet(client):
         ("--queue q1", range(1, 250, 2), ""),
         ("--state draining", [7], ""),
         ("--search N=249", [249], ""),
+        ("--search n=24", [24], ""),
         ("--page 2", range(100, 200), "showing 101 to 200 of 250"),
         ("--page 3", range(200, 250), ""),
         ("--queue q0 --limit 2 --page 2", [4, 6], "showing 3 to 4 of 125"),
@@ -57,6 +58,10 @@ def test_workers_are_grouped(tocsin):
         "q0         125         0      0     0   125   1000",
         "q1         124         1      0     0   125   1000",
     ]
+
+
+def test_an_empty_list_names_its_queue(tocsin):
+    assert tocsin("worker", "list", "--queue", "q99").stderr == "none on queue q99\n"
 
 
 def test_hosts_are_filtered_and_grouped(tocsin):

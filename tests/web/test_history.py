@@ -57,6 +57,10 @@ async def test_commands_and_pages_open_an_archived_run(web):
         assert (OLD in output, NEW in output, "reaches back" in output) == (True, True, True)
     for command in "run list --no-archived", "run export":
         assert OLD not in await tocsin(web, command)
+    assert "--archived" in await tocsin(web, "run export")
+    unknown = await tocsin(web, "run get red/a --key never", code=3)
+    assert "history reaches back to the cluster's start" in unknown
+    assert "write '10m ago'" in await tocsin(web, "job export red/ --as-of 10m", code=2)
     answer = await page(web, "/v1/RunService/GetRun", {"name": OLD, "withArchived": True})
     assert json.loads(answer)["run"]["archived"]
     assert "2 finished runs" in await page(web, "/jobs/red/a")

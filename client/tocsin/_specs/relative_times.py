@@ -65,6 +65,15 @@ def parse_time(text: str) -> datetime | RelativeTime:
     return RelativeTime(found.replace(tzinfo=found.tzinfo or zone), _DAYS_AHEAD.get(day))
 
 
+def parse_past_time(text: str, option: str) -> datetime:
+    """Reads an instant, the last such time of day, or a duration followed by "ago"."""
+    if found := re.fullmatch(r"((?:[0-9]+[smhd])+)( ago)?", text.strip()):
+        if not found[2]:
+            raise SpecError(f"{text!r} is not a time: write '{found[1]} ago'")
+        return resolve_time(RelativeTime(-parse_duration(found[1])), None, option=option)
+    return resolve_time(parse_time(text), None, option=option, backwards=True)
+
+
 def resolve_time(
     value: datetime | RelativeTime, zone: str | None, *, option: str, backwards: bool = False
 ) -> datetime:
@@ -74,4 +83,5 @@ def resolve_time(
     try:
         return value.resolve(zone, datetime.now(UTC), backwards=backwards)
     except OverflowError:
-        raise SpecError(f"{option} is too far in the future") from None
+        is_past = isinstance(value.when, timedelta) and value.when < timedelta()
+        raise SpecError(f"{option} is too far in the {'past' if is_past else 'future'}") from None

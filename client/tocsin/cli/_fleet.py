@@ -33,7 +33,10 @@ def list_options(states: Sequence[str], groups: Iterable[str]) -> Callable[[_Com
         ),
         click.option("--state", type=click.Choice(states), help="Only this state."),
         click.option(
-            "--search", default="", metavar="TEXT", help="Only names or labels with this text."
+            "--search",
+            default="",
+            metavar="TEXT",
+            help="Only names or labels with this text. KEY=VALUE matches a whole label.",
         ),
         click.option(
             "--group-by", type=click.Choice(list(groups)), help="Show totals for each group."
@@ -68,8 +71,12 @@ class Listing:
     page: int | None
 
     def matches(self, state: str, names: Iterable[str], labels: Mapping[str, str]) -> bool:
-        text = " ".join([*names, *map("=".join, labels.items())])
-        return self.state in (None, state) and self.search.casefold() in text.casefold()
+        words = [each.casefold() for each in (*names, *map("=".join, labels.items()))]
+        search = self.search.casefold()
+        is_whole_label = all(search.partition("="))
+        return self.state in (None, state) and search in (
+            words if is_whole_label else " ".join(words)
+        )
 
     def show(
         self, rows: Sequence[_T], columns: Sequence[Column[_T]], *, empty: str, **how: Any
@@ -84,6 +91,8 @@ class Listing:
             empty = f"there is no page {page}"
         elif self.state or self.search:
             empty = "nothing matches"
+        elif self.queue:
+            empty = f"none on queue {self.queue}"
         _output.show_list(self.settings, rows[end - size : end], columns, empty=empty, **how)
         if end < len(rows):
             _output.note(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin._specs.relative_times import parse_time, resolve_time
+from tocsin._specs.relative_times import parse_past_time
 from tocsin._specs.times import shown_instant
 from tocsin._transport import partial
 from tocsin.cli._values import Parsed
@@ -23,13 +23,9 @@ JOBS_SHOWN = 50
 MISSED_SHOWN = 5
 
 
-def _past_time(text: str) -> datetime:
-    return resolve_time(parse_time(text), None, option="--skip-until", backwards=True)
-
-
 option = click.option(
     "--skip-until",
-    type=Parsed("TIME", _past_time),
+    type=Parsed("TIME", lambda text: parse_past_time(text, "--skip-until")),
     metavar="TIME",
     help="Skip the work that was due until then, because the lost cluster handled it: 14:05 in "
     "this machine's zone, or 2026-11-30T14:05Z. It must be before the restore.",

@@ -7,6 +7,7 @@ import json
 import os
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,7 +17,11 @@ from tocsin.cli._json import as_json
 from tocsin.cli._names import check_exists, parent_of
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._reach import note_reach
+from tocsin.errors import ApiError
 from tocsin.types import ArchiveReach, ExportPage
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 GAP_EXIT_CODE = 4
 CURSOR_BYTES_MAX = 4_096
@@ -89,6 +94,8 @@ def export(
         parent = parent_of(job)
         if not resumed:
             check_exists(client, parent)
+            if not archived and _has_archive(client, parent):
+                _output.note("this exports the runs in memory; --archived includes older ones")
         try:
             pages = client.export_runs(
                 parent, filter_, cursor, follow=follow, with_archived=archived, on_reach=note_once
@@ -107,6 +114,13 @@ def export(
                 _output.note(f"resume with --cursor {cursor}")
     if resumed and had_gap:
         ctx.exit(GAP_EXIT_CODE)
+
+
+def _has_archive(client: Client, parent: str) -> bool:
+    reaches: list[ArchiveReach] = []
+    with contextlib.suppress(ApiError):
+        next(client.list_runs(parent, with_archived=True, on_reach=reaches.append), None)
+    return bool(reaches)
 
 
 def _print(page: ExportPage) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._specs.job_diff import history_lines
-from tocsin._specs.relative_times import parse_time, resolve_time
+from tocsin._specs.relative_times import parse_past_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
@@ -79,12 +79,10 @@ def _json(change: JobChange) -> dict[str, Any]:
 
 as_of_option = click.option(
     "--as-of",
-    type=Parsed(
-        "TIME", lambda text: resolve_time(parse_time(text), None, option="--as-of", backwards=True)
-    ),
+    type=Parsed("TIME", lambda text: parse_past_time(text, "--as-of")),
     metavar="TIME",
-    help="Export the definitions of this past time from the archive: 2026-11-29T07:00Z, or 14:00 "
-    "in this machine's zone. Fails unless the result is complete.",
+    help="Export the definitions of this past time from the archive: 2026-11-29T07:00Z, '2h ago', "
+    "or 14:00 in this machine's zone. Fails unless the result is complete.",
 )
 
 

@@ -49,6 +49,7 @@ class Reading:
         self.is_on = archive.is_on
         self.pace = slices.begin()
         self.reach = run_pb2.ArchiveReach()
+        self._knows_reach = False
 
     @property
     def state(self) -> State:
@@ -92,6 +93,7 @@ class Reading:
             found = await self._archive.coverage(namespace)
         since_ms = found.runs_since_ms if of_runs else found.definitions_since_ms
         put_time(self.reach.since_time, max(since_ms, self.owned_since_ms(namespace)) or None)
+        self._knows_reach = True
         if gaps := [gap for gap in found.gaps if gap[1] >= since_ms]:
             self.reach.problem = self.reach.problem or gaps_text(gaps)
         return found
@@ -105,6 +107,9 @@ class Reading:
         if self.reach.problem:
             message += f" (it may have existed: {self.reach.problem})"
             detail["archive"] = "incomplete"
+        elif self._knows_reach:
+            since_ms = self.reach.since_time.ToMilliseconds()
+            message += f" (history reaches back to {_start_text(since_ms)})"
         return RequestError(reason, message, detail=detail)
 
     def is_live(self, job: str, uid: int) -> bool:
@@ -129,8 +134,12 @@ class Reading:
 
 def gaps_text(gaps: Sequence[tuple[int, int]]) -> str:
     first_ms, last_ms = min(gap[0] for gap in gaps), max(gap[1] for gap in gaps)
-    start = time_text(first_ms) if first_ms else "the cluster's start"
+    start = _start_text(first_ms)
     return f"the archive lacks some history between {start} and {time_text(last_ms)}"
+
+
+def _start_text(time_ms: int) -> str:
+    return time_text(time_ms) if time_ms else "the cluster's start"
 
 
 def time_text(time_ms: int) -> str:

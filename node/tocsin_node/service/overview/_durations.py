@@ -53,7 +53,8 @@ def fill(
     if not samples:
         return
     response.truncated |= len(samples) > RUNS_MAX
-    samples = sorted(samples[::-1], key=attrgetter("end_ms"))[-RUNS_MAX:]
+    samples.reverse()  # so that runs which ended together are oldest first too
+    samples = sorted(samples, key=attrgetter("end_ms"))[-RUNS_MAX:]
     groups = min(GROUPS_MAX, len(samples))
     for start, end in pairwise(at * len(samples) // groups for at in range(groups + 1)):
         _fill_group(response.groups.add(), samples[start:end])
