@@ -13,13 +13,15 @@ from tocsin_node.leader import ticker
 from tocsin_node.leader.dispatch import dispatcher, placement
 from tocsin_node.runtime.gathering import REFILL_MS
 from tocsin_node.service.workers import stream
+from tocsin_node.service.workers.admission import OPENING_MAX
 
 APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
 
 
 async def greeted(node, count):
     workers = [node.worker(worker_id=f"w{number}") for number in range(count)]
-    await asyncio.gather(*(worker.greet() for worker in workers))
+    for start in range(0, count, OPENING_MAX):
+        await asyncio.gather(*(worker.greet() for worker in workers[start : start + OPENING_MAX]))
     return workers
 
 
