@@ -167,7 +167,8 @@ class Refusals(Check):
         }
     )
 
-    FIELDS = ("params", "only", "resume_time")  # an edit, or a delay, can make these invalid
+    # Another edit, or a delay, can make these invalid.
+    FIELDS = ("params", "only", "resume_time", "keep_paused_times")
 
     def answered(self, request):
         error = request.error
