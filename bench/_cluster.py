@@ -229,6 +229,17 @@ class Cluster:
 
         await until(f"{count} workers", all_there, every_s=max(0.05, count / 1_000))
 
+    async def until_archived(self, client: AsyncClient, patience_s: float = PATIENCE_S) -> None:
+        """Waits until every archive has what its node had applied at the call."""
+        began_s, nodes = time.time(), set(self.scratch.node_ids) - set(self.scratch.dead())
+
+        async def is_written() -> bool:
+            waited_s = time.time() - began_s
+            found = [(await client.node_diagnostics(node_id)).archive for node_id in nodes]
+            return all(each is None or each.lag.total_seconds() <= waited_s for each in found)
+
+        await until("the archives are written", is_written, patience_s=patience_s, every_s=0.3)
+
     async def until_drained(self, client: AsyncClient, runs: int, patience_s: float) -> float:
         """Waits until so many calls have begun and the leader has no active run; returns when."""
 

@@ -15,7 +15,6 @@ import statistics
 import time
 from datetime import UTC, datetime
 
-from bench import _cluster
 from bench.fleet.company import Company, Fleet, running, until
 from bench.midnight import LEAD_S, PATIENCE_S, report, store
 from tocsin import NotFound
@@ -47,7 +46,7 @@ async def measure(options: argparse.Namespace, apart_s: int = 0) -> dict[str, fl
         due_s = int(time.time() + LEAD_S + jobs / options.store_rate / (1 if apart_s else 2))
         times_s = [due_s, due_s + (apart_s or PATIENCE_S)]
         await store(company, jobs, queue, *times_s)
-        await written(company)
+        await company.cluster.until_archived(company.client, PATIENCE_S)
         report(archive=bool(apart_s), stored_early_s=due_s - time.time())
         first = await midnight(company, fleet, jobs, due_s)
         if apart_s:
@@ -64,7 +63,7 @@ async def midnight(company: Company, fleet: Fleet, jobs: int, due_s: int) -> dic
     nodes_s = company.cpu_s()
     await until("the herd ends", lambda: fleet.counts()["completed"] >= total, PATIENCE_S)
     ended_s = time.time()
-    await written(company)
+    await company.cluster.until_archived(company.client, PATIENCE_S)
     nodes_s, behind_s = company.cpu_s() - nodes_s, time.time() - ended_s
     await until("the next tick", lambda: company.ticks(ended_s))
     # By second, because a late run covers the times that it missed.
@@ -79,18 +78,6 @@ async def midnight(company: Company, fleet: Fleet, jobs: int, due_s: int) -> dic
     }
     report(**figures, written_after_s=behind_s)
     return figures
-
-
-async def written(company: Company) -> None:
-    """Waits until every archive has what its node had applied at the call."""
-    began_s = time.time()
-
-    async def is_written() -> bool:
-        waited_s = time.time() - began_s
-        found = [await company.client.node_diagnostics(n) for n in company.scratch.node_ids]
-        return all(each.archive.lag.total_seconds() <= waited_s for each in found)
-
-    await _cluster.until("the archives are written", is_written, patience_s=PATIENCE_S, every_s=0.3)
 
 
 async def open_sample(company: Company, jobs: int, times_s: list[int]) -> None:

@@ -44,8 +44,11 @@ def main() -> None:
     add("--urgent-in-largest", action="store_true", help="the urgent jobs are the largest team's")
     add("--shared-workers", action="store_true", help="use a queue and the workers of the herd")
     add("--kill-leader", action="store_true", help="kill -9 it just before the due time")
+    add("--archive", action="store_true", help="turn on the nodes' archives")
     parser.set_defaults(firings=1, sessions=0)
-    found = _cluster.run("punctual", mixed.checked_options(parser, sys.argv[1:]), measure)
+    options = mixed.checked_options(parser, sys.argv[1:])
+    settings = "archive: {enabled: true}\n" if options.archive else ""
+    found = _cluster.run("punctual", options, measure, settings)
     sys.exit(any(found[fault] for fault in FAULTS))
 
 
@@ -73,6 +76,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             cluster.scratch.kill(leader)
         patience_s = 120 + options.jitter + options.jobs / 500
         ended_s = await cluster.until_drained(client, runs, patience_s)
+        if options.archive:
+            await cluster.until_archived(client)
         cpu = cpu_before, cluster.cpu_s()
         await _until_ticked(client, int(ended_s))
         found = timing | {"elections": (await cluster.leader(client))[1] - term}
