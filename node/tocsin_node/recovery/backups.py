@@ -143,7 +143,7 @@ def load_state(store: SnapshotStore, snapshot: Snapshot) -> State:
 
 
 def _newest_snapshot(
-    store: SnapshotStore, folder: Path, warnings: list[str], before: int
+    store: SnapshotStore, folder: Path, warnings: list[str], before: int = 0
 ) -> tuple[State, Base | None]:
     for path in sorted(folder.glob("*.snap"), reverse=True):
         try:
