@@ -42,10 +42,13 @@ class Deadlines(Check):
 
 
 class Refusals(checks.Refusals):
-    """A write that would tie two shards fails."""
+    """A write that would tie two shards fails. A fault can leave a queue change unconfirmed."""
 
     def answered(self, request):
-        if request.error is None or request.error.reason != "SHARDS_TIED":
+        reasons = ["SHARDS_TIED"]
+        if self.sim.has_had_faults and "queue" in request.method:
+            reasons.append("SHARDS_BEHIND")
+        if request.error is None or request.error.reason not in reasons:
             super().answered(request)
         else:
             assert "tocsin shard " in request.error.message, f"no remedy in: {request.error}"
