@@ -167,8 +167,12 @@ class Refusals(Check):
         }
     )
 
-    # Another edit, or a delay, can make these invalid.
-    FIELDS = ("params", "only", "resume_time", "keep_paused_times")
+    FIELDS = ("params", "only", "resume_time")  # an edit, or a delay, can make these invalid
+
+    def defined(self, life, *_):
+        for request in self.history.asked(life.name, "apply_job"):
+            if request.job.name == life.name and request.job.schedules != life.definition.schedules:
+                request.met_other_schedules = True
 
     def answered(self, request):
         error = request.error
@@ -176,5 +180,7 @@ class Refusals(Check):
             assert request.user.name != "admin", f"the admin was refused: {error}"
         elif request.method == "repair" and error is not None and error.field == "name":
             assert "no scheduled times" in error.message, f"repair: {error}"
+        elif error is not None and error.field == "keep_paused_times":
+            assert request.met_other_schedules, f"no other edit changed the schedules: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):
             assert error.reason in self.REASONS, f"{request.method}: {error.reason}: {error}"
