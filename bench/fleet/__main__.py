@@ -21,7 +21,7 @@ SCENARIOS = {
     idle: {"workers": 10_000, "seconds": 30, "faults": FAULTS, "rounds": 3, "against": RELEASE},
     failover: {"workers": 3_000, "seconds": 10, "faults": FAULTS},
     haproxy: {"workers": 3_000, "seconds": 70, "faults": FAULTS},  # longer than its timeouts
-    overload: {"workers": 2_000, "rate": 50, "seconds": 30, "faults": []},
+    overload: {"workers": 3_000, "rate": 200, "seconds": 30, "faults": []},
     dead: {"workers": 3_000},
     likeness: {"workers": 30, "seconds": 15},
 }

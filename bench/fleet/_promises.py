@@ -41,7 +41,7 @@ async def _survive(company: Company, options: Namespace, **way: list[str]) -> Fo
     await company.start_tick()
     busy = await start_long_attempts(company, options.workers // 10, hosts=True, **way)
     rest = company.start_workers(
-        options.workers - busy.size, first_team=busy.size, hosts=True, **way
+        options.workers - busy.size, first_team=busy.size, hosts=True, per_s=1_000, **way
     )
     await rest.connected()
     teams = range(busy.size, min(options.teams, options.workers), 20)
