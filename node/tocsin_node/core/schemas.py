@@ -154,5 +154,5 @@ ENDS_BACKOFF = 8
 RECORDS_ACTIVITY = 8
 # Removing a namespace's policy left no mark, which the archive needs to keep teams apart.
 ARCHIVE = 8
-# A deleted job could only be created anew, without its anchor and its count of runs.
+# A deleted job could only return as a new one, without its anchor and its count of runs.
 RESTORED_JOBS = 8
