@@ -12,7 +12,7 @@ SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
-CLIENT_SUITE := $(addprefix tests/,apps cli client crontab imports inputs supervisor testing tracing worker workers)
+CLIENT_SUITE := $(addprefix tests/,apps cli client crontab features imports inputs testing tracing worker workers)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
 NEWEST_PYTHON := 3.15.0
@@ -146,8 +146,8 @@ else ifeq ($(SIM),shards)
 	$(BIN)/python -m tests.shards.move_sim $(ARGS)
 else ifdef SIM
 # The Raft layer on virtual time: new histories for MINUTES=10.
-	$(BIN)/python -m tests.sim.chaos
-	$(BIN)/python -m tests.sim.membership
+	$(BIN)/python -m tests.raft_sim.chaos
+	$(BIN)/python -m tests.raft_sim.membership
 else ifdef RAFT
 # The Raft layer alone: a hundred kills of 3 and of 5 nodes, damage, cuts; half an hour.
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)

@@ -16,7 +16,7 @@ drills="--seeds ${SEEDS:-3} --at-once $((${JOBS:-2} ? ${JOBS:-2} : 1))"
 
 stages=(
   --stage seeds 'make test-slow ARGS=--tier=seeds'
-  --stage membership "$python tests.sim.membership"
+  --stage membership "$python tests.raft_sim.membership"
   --stage scheduler "$python tests.scheduler_sim"
   --stage product "$python tests.product_sim"
   --stage long "$python tests.product_sim.long --seeds 300"
@@ -24,7 +24,7 @@ stages=(
   --stage shards "$python tests.shards.move_sim"
   --stage fuzz "$python tests.fuzz"
   --stage random "${larger[*]} $pytest ${random[*]} $SIDE_BY_SIDE --dist worksteal ${ARGS:-}"
-  --stage commands "TOCSIN_COMMAND_REPEATS=20 $pytest tests/supervisor/test_like_cron.py -q"
+  --stage commands "TOCSIN_COMMAND_REPEATS=20 $pytest tests/workers/processes/test_like_cron.py -q"
   --stage damage "$pytest tests/chaos/test_raft.py -k damage -s"
   --stage power "$pytest tests/chaos/test_power_loss.py -s"
   --stage upgrade "$pytest tests/chaos/test_held_shards.py -s"

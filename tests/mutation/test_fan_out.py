@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from tests.core import test_children_combined as core
+from tests.features import test_fan_out_combined as client
 from tests.mutation.mutant import Mutation, assert_caught
-from tests.testing import test_fan_out_combined as client
 from tocsin_node.core.model import FanOut
 from tocsin_node.core.rules import capacity, children, holds, hosts, lease, parents
 from tocsin_node.leader.dispatch.placement import Placement

@@ -11,7 +11,7 @@ import time
 from types import SimpleNamespace
 from unittest import mock
 
-from tests.sim.loop import Handle, Process
+from tests.raft_sim.loop import Handle, Process
 from tocsin_node.leader.dispatch.ready import Offer
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.service.runs import _Watch

@@ -8,6 +8,7 @@ import random
 from datetime import UTC, datetime
 from unittest import mock
 
+from tests.raft_sim.loop import World
 from tests.scheduler_sim import actions, workers
 from tests.scheduler_sim.checks import CHECKS, SELF_CHECK_PAUSE
 from tests.scheduler_sim.faults import FAULTS
@@ -15,7 +16,6 @@ from tests.scheduler_sim.history import History
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.nodes import SchedulerSimCluster
 from tests.scheduler_sim.process import Host, Loop, isolated
-from tests.sim.loop import World
 from tocsin.client import AsyncClient
 from tocsin.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound
 from tocsin_node.embedded import cluster as embedded

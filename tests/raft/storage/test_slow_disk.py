@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.sim.cluster import simulated
+from tests.raft_sim.cluster import simulated
 from tocsin_node.raft.errors import RaftError
 
 

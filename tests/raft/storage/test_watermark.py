@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.raft.storage.test_journal import entries, filled, long_journal, opened, reopened, used
-from tests.sim.disk import SimDisk
-from tests.sim.loop import Crashed
+from tests.raft_sim.disk import SimDisk
+from tests.raft_sim.loop import Crashed
 from tocsin_node.raft.errors import JournalDamaged
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore

@@ -14,7 +14,7 @@ from typing import Any
 
 import pysyncobj.transport
 
-from tests.sim.loop import Process, World
+from tests.raft_sim.loop import Process, World
 from tocsin_node.raft import _frames
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.errors import NodeRemoved

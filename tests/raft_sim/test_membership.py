@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from tests.sim import cluster as cluster_module
-from tests.sim.cluster import OPTIONS, simulated
-from tests.sim.damage import Damage
-from tests.sim.membership import play
+from tests.raft_sim import cluster as cluster_module
+from tests.raft_sim.cluster import OPTIONS, simulated
+from tests.raft_sim.damage import Damage
+from tests.raft_sim.membership import play
 from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._membership import MembershipChanges

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from tests.sim.cluster import OPTIONS, simulated
+from tests.raft_sim.cluster import OPTIONS, simulated
 from tocsin_node.raft.engine import SLEEP_MAX_S, Engine
 
 IDLE_S = 20

@@ -19,7 +19,7 @@ import pysyncobj.node
 import pysyncobj.syncobj
 import pysyncobj.transport
 
-from tests.sim.cluster import OPTIONS, RaftSimCluster, simulated
+from tests.raft_sim.cluster import OPTIONS, RaftSimCluster, simulated
 from tocsin_node.raft import _frames
 
 Entry = tuple[int, int]  # index, term

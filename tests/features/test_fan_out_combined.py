@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.testing.test_fan_out import START, listed, serve, stop
+from tests.features.test_fan_out import START, listed, serve, stop
 from tocsin import Job
 from tocsin.errors import AttemptFailed
 from tocsin.schedule import Cron

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.testing.test_later import HOUR, JOB, NOW, serve
+from tests.features.test_later import HOUR, JOB, NOW, serve
 from tocsin import FailedPrecondition, InvalidArgument, Job, NotFound, RunState, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader import start_deadlines

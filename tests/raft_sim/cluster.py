@@ -18,10 +18,10 @@ from unittest import mock
 import msgspec
 import pysyncobj.syncobj
 
-from tests.sim.checker import Checker
-from tests.sim.disk import SimDisk, SimSyncer
-from tests.sim.links import Network, SimLinks, Weather
-from tests.sim.loop import Process, World
+from tests.raft_sim.checker import Checker
+from tests.raft_sim.disk import SimDisk, SimSyncer
+from tests.raft_sim.links import Network, SimLinks, Weather
+from tests.raft_sim.loop import Process, World
 from tocsin_node.raft import _core, _snapshots
 from tocsin_node.raft import engine as engine_module
 from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions, StartRefused

@@ -1,7 +1,7 @@
 """Followers that lose their leader at the same moment do not split the vote."""
 
-from tests.sim.cluster import simulated
-from tests.sim.links import Weather
+from tests.raft_sim.cluster import simulated
+from tests.raft_sim.links import Weather
 
 
 def terms_of_failover(seed):

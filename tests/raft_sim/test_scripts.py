@@ -12,9 +12,9 @@ from typing import Any
 import pysyncobj.journal
 import pytest
 
-from tests.sim.cluster import OPTIONS, RaftSimCluster, simulated
-from tests.sim.hands import Hands, ours, stock
-from tests.sim.switches import broken
+from tests.raft_sim.cluster import OPTIONS, RaftSimCluster, simulated
+from tests.raft_sim.hands import Hands, ours, stock
+from tests.raft_sim.switches import broken
 from tocsin_node.raft.storage import snapshot as snapshot_module
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base

@@ -1,6 +1,6 @@
 """Random histories in which members are added and removed while faults occur.
 
-`python -m tests.sim.membership [FIRST [COUNT]]` plays a range of seeds, by default 2,000 from 0.
+`python -m tests.raft_sim.membership [FIRST [COUNT]]` plays seeds, by default 2,000 from 0.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ import sys
 from collections import Counter
 from dataclasses import replace
 
-from tests.sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
-from tests.sim.history import WEATHERS, History
+from tests.raft_sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
+from tests.raft_sim.history import WEATHERS, History
 from tocsin_node.raft.engine import Engine, RaftError
 
 SPARES = 4

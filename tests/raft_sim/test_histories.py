@@ -9,8 +9,8 @@ import zlib
 
 import pytest
 
-from tests.sim.history import EVENTS_MIN, FAULTS_MIN, Outcome, play
-from tests.sim.switches import SWITCHES, broken
+from tests.raft_sim.history import EVENTS_MIN, FAULTS_MIN, Outcome, play
+from tests.raft_sim.switches import SWITCHES, broken
 
 SEEDS = range(25)
 # A seed that catches each broken rule, tried first: what follows finds another when the code has
@@ -62,8 +62,8 @@ def fingerprint(outcome: Outcome) -> int:
 def test_a_seed_is_one_history():
     """In another process, whose strings hash otherwise, too."""
     program = (
-        "from tests.sim.history import play\n"
-        "from tests.sim.test_histories import fingerprint\n"
+        "from tests.raft_sim.history import play\n"
+        "from tests.raft_sim.test_histories import fingerprint\n"
         "print(*(fingerprint(play(seed)) for seed in (1, 2)))\n"
     )
     prints = {

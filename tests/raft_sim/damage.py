@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import shutil
 
-from tests.sim.cluster import Node, RaftSimCluster
+from tests.raft_sim.cluster import Node, RaftSimCluster
 from tocsin_node.raft._progress import PROGRESS_NAME
 from tocsin_node.raft.storage.datadir import JOURNAL_NAME
 

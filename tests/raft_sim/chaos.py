@@ -1,7 +1,7 @@
 """New random histories of the Raft layer for ten minutes; `make chaos SIM=1` runs this.
 
 MINUTES is for how long, SEED where to begin (the seconds of now, otherwise). Prints the seed of
-every history that breaks a promise, as `tests.sim.history.play(seed)` plays it again, and in the
+every history that breaks a promise, as `tests.raft_sim.history.play(seed)` replays it, and in the
 end how many there were. Ends with 1 if any did.
 """
 
@@ -12,7 +12,7 @@ import os
 import sys
 import time
 
-from tests.sim.history import play
+from tests.raft_sim.history import play
 
 
 def main() -> int:

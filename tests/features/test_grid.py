@@ -1,6 +1,6 @@
 """The grid of a job's parts or hosts by run."""
 
-from tests.testing.test_fan_out import HOURLY, START, serve
+from tests.features.test_fan_out import HOURLY, START, serve
 from tocsin import Job, Permanent
 from tocsin.testing import Cluster
 from tocsin.v1 import overview_pb2

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.testing.test_needs import day, p  # noqa: F401
+from tests.features.test_needs import day, p  # noqa: F401
 from tocsin import Job, Need
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin_node.planning import graph

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.testing import test_forgetting
-from tests.testing.test_forgetting import follower, shown
-from tests.testing.test_needs import day
-from tests.testing.test_repair import DAILY, repaired
+from tests.features import test_forgetting
+from tests.features.test_forgetting import follower, shown
+from tests.features.test_needs import day
+from tests.features.test_repair import DAILY, repaired
 from tocsin_node.core.rules import holds
 
 p = test_forgetting.p

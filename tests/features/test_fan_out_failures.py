@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.testing.test_fan_out import START, listed, serve
+from tests.features.test_fan_out import START, listed, serve
 from tocsin import After, AfterCondition, Job, Notify, Permanent, RetryPolicy
 from tocsin.cli._runs import took
 from tocsin.cli.doctor import _checks

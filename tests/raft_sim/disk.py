@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.sim.loop import Crashed, Process, World
+from tests.raft_sim.loop import Crashed, Process, World
 from tocsin_node.raft.errors import JournalFailed
 from tocsin_node.raft.storage.disk import Disk
 

@@ -6,9 +6,9 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from tests.sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
-from tests.sim.damage import Damage
-from tests.sim.links import Weather, calm
+from tests.raft_sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
+from tests.raft_sim.damage import Damage
+from tests.raft_sim.links import Weather, calm
 from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, RaftError
 
 EVENTS_MIN = 500

@@ -1,3 +1,0 @@
-from tests.support.client import kit
-
-__all__ = ["kit"]
