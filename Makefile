@@ -1,6 +1,6 @@
-# Everything starts here: `make` lists what there is. Needs Python 3.11 or later with venv and pip.
+# Run `make` to list the targets. Needs Python 3.11 or later with venv and pip.
 
-# Distributions build theirs with profile-guided optimization, which saves a node a fifth of its CPU.
+# Prefer the distribution's Python: its profile-guided optimization saves a fifth of a node's CPU.
 PYTHON ?= $(firstword $(shell for python in /usr/bin/python3.11 python3.11 python3; do \
   "$$python" -c 'import ensurepip, venv' 2>/dev/null && command -v "$$python"; done) python3)
 BIN := .venv/bin
@@ -27,7 +27,7 @@ help: ## list the targets
 
 venv: .venv/.installed ## install Tocsin and its tools, exactly as locked, into .venv
 
-demo: .venv/.installed ## three nodes, a crontab, a killed leader, a frozen worker: about a minute
+demo: .venv/.installed ## run jobs on three nodes, kill the leader and freeze a worker; takes about a minute
 	$(BIN)/tocsin demo
 
 up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C stops them
@@ -91,12 +91,12 @@ check-types: .venv/.installed
 	$(BIN)/mypy
 	MYPYPATH=examples $(BIN)/mypy examples
 
-# The committed stubs are what the generator writes from proto/ today, and nothing else.
+# Fails if the committed stubs differ from those generated from proto/.
 check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 	rm -rf build/stubs
 	scripts/generate_stubs.sh build/stubs
 	@diff -r -x __pycache__ -x __init__.py build/stubs/tocsin/v1 client/tocsin/v1 \
-	  || { echo 'stubs are not what proto/ says: run make proto' >&2; exit 1; }
+	  || { echo 'the stubs are out of date: run make proto' >&2; exit 1; }
 
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
 # Then tests for each library of the node extra, with its oldest version ahead of the locked one.
@@ -117,7 +117,7 @@ check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.inst
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-pydantic/lib/*/site-packages)" \
 	  $(BIN)/python -m pytest -q --tier=quick tests/apps/test_arguments.py tests/apps/test_generated_arguments.py
 
-proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## generate the stubs again
+proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## regenerate the gRPC stubs
 	scripts/generate_stubs.sh client
 
 bench: .venv/.installed ## measure a cluster and print the table: ten minutes; FULL=1: full sizes
@@ -126,8 +126,7 @@ bench: .venv/.installed ## measure a cluster and print the table: ten minutes; F
 bench-peers: .venv/.installed .tools/peers/.installed ## compare with other queues; SIZES='--graphile 100000'
 	$(BIN)/python -m bench.peers $(SIZES)
 
-# Each of these tests says how to play a failing seed again. The times are for two cores without other
-# work; on a busy machine, they are far longer.
+# Each test prints the command that repeats a failing seed. The times are for two idle cores.
 chaos: .venv/.installed ## hours of faults and random tests; LIST=1 prints the stages, STAGE=soak runs one, CONTINUE=1 resumes
 ifeq ($(SIM),scheduler)
 # Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
@@ -149,18 +148,18 @@ else ifdef SIM
 	$(BIN)/python -m tests.raft_sim.chaos
 	$(BIN)/python -m tests.raft_sim.membership
 else ifdef RAFT
-# The Raft layer alone: a hundred kills of 3 and of 5 nodes, damage, cuts; half an hour.
+# The Raft layer alone: 100 kills on 3 and on 5 nodes, disk damage and partitions; half an hour.
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)
 else
 	@SIDE_BY_SIDE='$(SIDE_BY_SIDE)' LONG_HANDOVER='$(LONG_HANDOVER)' \
 	  scripts/chaos.sh $(if $(LIST),--list) $(if $(CONTINUE),--continue) $(STAGE)
 endif
 
-clean: ## remove what make made: environments, caches, build output
+clean: ## remove environments, caches and build output
 	rm -rf .venv .tools build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis
 	find client node tests bench scripts -name __pycache__ -prune -exec rm -rf {} +
 
-# The lock has the build tool too, so building needs nothing that is not locked. The source is compiled
+# The lock file includes the build backend, so every dependency is pinned. The source is compiled
 # because tests start hundreds of processes, which may be set not to write bytecode.
 .venv/.installed: requirements.lock pyproject.toml
 	$(PYTHON) -m venv .venv
@@ -170,7 +169,7 @@ clean: ## remove what make made: environments, caches, build output
 	$(BIN)/python -m compileall -q client node bench
 	@touch $@
 
-# For the client in another language; without npm its test is skipped, and says so.
+# Dependencies of the JavaScript tests, which are skipped without npm.
 .tools/interop/.installed: tests/interop/package.json tests/interop/package-lock.json
 	rm -rf $(@D)
 	mkdir -p $(@D)
@@ -199,7 +198,7 @@ clean: ## remove what make made: environments, caches, build output
 	$(@D)/bin/python -m compileall -q client node
 	@touch $@
 
-# What the benchmarks compare with; what cannot be installed is told as missing.
+# Other queues for the benchmarks. One that cannot be installed is reported as missing.
 .tools/peers/.installed: bench/peers/package.json bench/peers/package-lock.json bench/peers/requirements.lock
 	rm -rf $(@D)
 	mkdir -p $(@D)

@@ -1,10 +1,10 @@
-"""Charges the accounts of a region every night, each of them once, whatever happens to workers.
+"""Charges each account of a region exactly once a night, even if a worker fails.
 
     python examples/billing.py
 
-An attempt may be repeated, and an older one may wake up late and go on. So each charge and its key
-are written in one transaction, which makes it happen once; and the summary is guarded by the
-fencing token, so that an older attempt cannot write over a newer one's.
+A run can be retried, and a frozen attempt can resume after its retry has started. Each charge is
+stored with its idempotency key in one transaction, so it happens once. The fencing token keeps an
+older attempt from overwriting a newer attempt's summary.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ JOB = Job(
 
 
 class UnknownRegion(Exception):
-    """No further attempt can mend that."""
+    """The region has no accounts, so a retry would fail too."""
 
 
 @worker.handler(retry=Retry(give_up_on=(UnknownRegion,)), timeout=timedelta(minutes=2))
@@ -69,7 +69,7 @@ def connect() -> sqlite3.Connection:
 
 
 def prepare() -> None:
-    """Tables, and three accounts, unless they are there."""
+    """Creates the tables and three accounts, if they do not exist."""
     with closing(connect()) as connection:
         create_table(connection)
         connection.execute(

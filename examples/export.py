@@ -1,10 +1,10 @@
-"""A long export that goes on where its last attempt stopped, and a job that follows it.
+"""A long export that resumes from a checkpoint, and a job that runs after it.
 
     python examples/export.py
     tocsin job trigger examples/export
 
-A checkpoint is in the cluster's log once it is saved, so the next attempt has it, on whichever
-machine. `examples/notify` has no schedule: it runs after each run of the export that succeeds.
+The cluster stores each checkpoint, so the next attempt can resume on any worker.
+`examples/notify` has no schedule: it runs after each successful export.
 """
 
 import json
@@ -22,7 +22,7 @@ def export(ctx: Context, name: str) -> dict[str, object]:
     state = json.loads(ctx.checkpoint or b'{"page": 0, "rows": 0}')
     began_at = state["page"]
     while state["page"] < PAGES:
-        ctx.check()  # raises here if the attempt is to stop
+        ctx.check()  # raises after a cancellation, a timeout or a lost lease
         state["rows"] += rows_on(state["page"])
         state["page"] += 1
         ctx.save_checkpoint(json.dumps(state).encode())
@@ -31,7 +31,7 @@ def export(ctx: Context, name: str) -> dict[str, object]:
 
 
 def rows_on(page: int) -> int:
-    """Reads a page; the service behind it has a bad moment in every first attempt."""
+    """Reads a page. To show a retry, the first attempt fails halfway through."""
     if page == PAGES // 2 and current().attempt == 1:
         raise ConnectionError(f"page {page} cannot be read")
     return 100

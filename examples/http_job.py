@@ -1,10 +1,9 @@
-"""Calls a service every minute, without code of its own at the worker's end.
+"""An HTTP job that calls a service every minute.
 
     python examples/http_job.py
 
-This program plays both parts: the worker that makes requests, which is otherwise `tocsin worker
-http`, and a service that is called. The service keeps two promises that only it can keep: it does
-the work of one run once, and it refuses attempts that are older than what it has seen.
+This program runs both the HTTP worker (normally `tocsin worker http`) and the service. The service
+uses the idempotency key to do each run's work once, and the fencing token to reject stale attempts.
 """
 
 import ipaddress
@@ -18,10 +17,10 @@ from tocsin.workers.http_payload import HttpPayload
 
 
 class Service(BaseHTTPRequestHandler):
-    """What is called. A real one keeps this in its database."""
+    """The job's target. A real service would keep this state in its database."""
 
     lock = threading.Lock()
-    done: dict[str, str] = {}  # answers by key # noqa: RUF012
+    done: dict[str, str] = {}  # responses by idempotency key # noqa: RUF012
     highest_token = 0
 
     def do_POST(self) -> None:
@@ -30,7 +29,7 @@ class Service(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"])).decode()
         with Service.lock:
             if token < Service.highest_token:
-                self.answer(409, "a newer attempt was here")
+                self.answer(409, "stale fencing token")
                 return
             Service.highest_token = token
             if key not in Service.done:
@@ -67,7 +66,7 @@ def main() -> None:
     )
     with Client() as client:
         client.apply_job(job)
-    # Private addresses are refused unless allowed: here, this machine's own.
+    # The worker blocks private addresses by default, so allow loopback.
     here = AddressPolicy(networks=[ipaddress.ip_network("127.0.0.0/8")])
     create_http_worker(policy=here).run()
 

@@ -1,4 +1,4 @@
-"""Tests of billing.py, under a clock that the test drives: no processes, no waiting.
+"""Tests of billing.py on a virtual clock, without processes or sleeps.
 
 pytest examples/test_billing.py
 """
@@ -57,7 +57,7 @@ async def test_a_lost_lease_charges_nobody_twice(monkeypatch: pytest.MonkeyPatch
         nonlocal attempts
         attempts += 1
         if attempts == 1:
-            billing.charge(1, f"{run.idempotency_key}/1")  # as far as it came
+            billing.charge(1, f"{run.idempotency_key}/1")  # charges one account, then stalls
             loop.call_soon_threadsafe(first_is_at_work.set)
             asyncio.run_coroutine_threadsafe(go_on.wait(), loop).result()
         return accounts_of(region)
