@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.http_jobs import LOCAL
 from tests.support.http_site import reply, site
-from tests.workers.test_http import LOCAL
 from tocsin import Job, RetryPolicy
 from tocsin.testing import Cluster
 from tocsin.workers.http import create_http_worker

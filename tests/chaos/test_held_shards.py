@@ -4,11 +4,11 @@ import pytest
 
 from tests.release.test_held_upgrade import assert_release_restores_backup, held
 from tests.release.test_sharded_upgrade import assert_same_states
-from tests.release.test_split import until_ready
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
 from tests.support.released import RELEASES, mixed, released, until_shards_use
 from tests.support.shard_processes import ShardedCluster
+from tests.support.upgrades import until_ready
 from tocsin.shards import MoveState
 from tocsin_node.core.command import SCHEMA
 

@@ -4,8 +4,8 @@ import pytest
 
 from tests.features import test_forgetting
 from tests.features.test_forgetting import follower, shown
-from tests.features.test_needs import day
 from tests.features.test_repair import DAILY, repaired
+from tests.support.pipeline import day
 from tocsin_node.core.rules import holds
 
 p = test_forgetting.p

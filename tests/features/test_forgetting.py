@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.features.test_needs import ONCE, Pipeline, day
 from tests.features.test_repair import DAILY, counts, repaired
+from tests.support.pipeline import ONCE, Pipeline, day
 from tocsin import Job, Need, Worker
 from tocsin.errors import ApiError
 from tocsin.testing import Cluster

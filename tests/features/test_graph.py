@@ -4,13 +4,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.features.test_needs import day, p  # noqa: F401
+from tests.support.pipeline import day
 from tocsin import Job, Need
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin_node.planning import graph
 from tocsin_node.service.overview import _graph
-
-# ruff: noqa: F811
 
 
 async def shown(p, name, time=None):

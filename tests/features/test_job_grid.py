@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.features.test_needs import Pipeline, day
+from tests.support.pipeline import Pipeline, day
 from tocsin import Cron, Job, Notify
 from tocsin.calendar import Calendar, CalendarDates
 from tocsin.errors import InvalidArgument, NotFound

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from tests.features.test_needs import Pipeline
+from tests.support.pipeline import Pipeline
 from tocsin import Need
 from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster

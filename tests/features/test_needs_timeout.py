@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.features.test_needs import Pipeline, day
+from tests.support.pipeline import Pipeline, day
 from tocsin import Calendar, CalendarDates, Need
 from tocsin.testing import Cluster
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.features.test_needs import ONCE, Pipeline, day
+from tests.support.pipeline import ONCE, Pipeline, day
 from tocsin import (
     After,
     AfterCondition,

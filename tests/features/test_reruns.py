@@ -4,12 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.features.test_needs import day, p  # noqa: F401
+from tests.support.pipeline import day
 from tocsin import Cron, Job, Param, RetryPolicy, Worker
 from tocsin.errors import Permanent
 from tocsin.testing import Cluster
-
-# ruff: noqa: F811
 
 
 async def test_a_backfill_replaces_a_lapsed_run():

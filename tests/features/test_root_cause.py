@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.features.test_needs import Pipeline
+from tests.support.pipeline import Pipeline
 from tocsin import After, AfterCondition, Calendar, Job, Need
 from tocsin.cli.doctor import _checks
 from tocsin.testing import Cluster

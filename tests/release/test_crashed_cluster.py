@@ -11,12 +11,11 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from tests.release.test_mixed_cluster import assert_same_state
-from tests.release.test_rolling_upgrade import until_schema
 from tests.release.test_secured_cluster import output
 from tests.support.async_waiting import until
 from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
 from tests.support.released import V0_4, shifted_clock
+from tests.support.upgrades import assert_same_state, until_schema
 from tocsin import Worker
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.verify.scratch import Scratch

@@ -5,11 +5,16 @@ import shutil
 
 import pytest
 
-from tests.release.test_mixed_cluster import assert_same_state, make_leader, write_until_compacted
-from tests.release.test_rolling_upgrade import assert_release_refuses, until_schema
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
 from tests.support.released import RELEASES, python
+from tests.support.upgrades import (
+    assert_release_refuses,
+    assert_same_state,
+    make_leader,
+    until_schema,
+    write_until_compacted,
+)
 from tocsin import FailedPrecondition
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.security.provision import secure_in_place

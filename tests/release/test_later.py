@@ -4,9 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_2
+from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job, Param, Trigger
 from tocsin.v1 import job_pb2
 

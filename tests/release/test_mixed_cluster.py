@@ -1,9 +1,6 @@
 """Released and current nodes, clients and workers work together, as during a rolling upgrade."""
 
-import itertools
-from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,26 +8,8 @@ import pytest
 from tests.release.single_node import USER_PROGRAM
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import each_release, extract, python
+from tests.support.upgrades import assert_same_state, make_leader, write_until_compacted
 from tocsin import ApiError, AsyncClient, Calendar, Cron, Job
-from tocsin_node.verify.replicas import final_states, read_digest
-
-
-async def make_leader(cluster, client, node_id):
-    async def leads():
-        if await cluster.leader(client) == node_id:
-            return True
-        with suppress(ApiError):  # the node may still be starting
-            await client.transfer_leadership(node_id)
-        return False
-
-    await cluster.until(f"{node_id} is the leader", leads)
-
-
-async def assert_same_state(cluster, client):
-    read = partial(read_digest, client, cluster.scratch.folder)
-    leader = await cluster.leader(client)
-    found = await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
-    assert len({(each.index, each.digest) for each in found.states}) == 1, found
 
 
 async def stored_jobs(client):
@@ -39,19 +18,6 @@ async def stored_jobs(client):
         replace(job, last_run="", last_run_state=None, last_run_time=None)
         async for job in client.list_jobs()
     ]
-
-
-async def write_until_compacted(cluster, client, node_ids):
-    """Writes until these nodes have deleted all the log that they have now."""
-    data, numbers = cluster.scratch.folder / "data", itertools.count()
-    segments = [max((data / node / "journal").glob("*.seg")) for node in node_ids]
-
-    async def compacted():
-        payload = Job.json(number=next(numbers), padding="x" * 200_000)
-        await client.apply_job(Job(name="large", handler="h", payload=payload))
-        return not any(segment.exists() for segment in segments)
-
-    await cluster.until("the log is compacted", compacted)
 
 
 @each_release

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_2
+from tests.support.upgrades import make_leader
 from tocsin import ApiError, AsyncClient
 from tocsin.access import AccessPolicy, NamespacePolicy
 

@@ -4,9 +4,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_4
+from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job
 
 

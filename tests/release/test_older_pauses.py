@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_4
+from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job
 from tocsin._specs.job_owners import NOTES
 

@@ -1,39 +1,20 @@
 """The upgrade page, from real processes of each release to the current code and back."""
 
 import json
-import re
 import shutil
-from contextlib import suppress
 
-from tests.release.test_mixed_cluster import assert_same_state, make_leader
 from tests.support.cluster import PATIENCE_S
-from tests.support.folders import fingerprint
 from tests.support.load import Load
 from tests.support.released import V0_1, each_release, python
-from tocsin import ApiError, AsyncClient, Job
+from tests.support.upgrades import (
+    assert_release_refuses,
+    assert_same_state,
+    make_leader,
+    until_schema,
+)
+from tocsin import AsyncClient, Job
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.security.provision import secure_in_place
-
-
-async def until_schema(cluster, client, schema, node_ids):
-    async def reached():
-        with suppress(ApiError):
-            return {(await client.node_diagnostics(node)).schema for node in node_ids} == {schema}
-
-    await cluster.until(f"{node_ids} use schema {schema}", reached)
-
-
-def assert_release_refuses(cluster, release, node_id):
-    scratch = cluster.scratch
-    scratch.kill(node_id)
-    before = fingerprint(scratch.folder / "data" / node_id)
-    cluster.start_node(node_id, released=True)
-    assert scratch.processes[node_id].wait(PATIENCE_S) != 0
-    if release == V0_1:
-        assert "belongs to another format" in scratch.tail(node_id, 2)
-        assert fingerprint(scratch.folder / "data" / node_id) == before
-    else:
-        assert re.search("upgrade this node|another format", scratch.tail(node_id, 5))
 
 
 @each_release

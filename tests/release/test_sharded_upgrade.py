@@ -5,12 +5,11 @@ from contextlib import suppress
 
 import pytest
 
-from tests.release.test_rolling_upgrade import assert_release_refuses
-from tests.release.test_split import until_ready
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
 from tests.support.released import RELEASES, until_shards_use
 from tests.support.shard_processes import ShardedCluster
+from tests.support.upgrades import assert_release_refuses, until_ready
 from tocsin import ApiError
 from tocsin.shards import MoveState
 from tocsin_node.core.command import SCHEMA

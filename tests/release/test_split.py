@@ -4,11 +4,11 @@ from itertools import pairwise
 
 import pytest
 
-from tests.release.test_rolling_upgrade import assert_release_refuses, until_schema
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
 from tests.support.released import V0_2
 from tests.support.shard_processes import ShardedCluster
+from tests.support.upgrades import assert_release_refuses, until_ready, until_schema
 from tocsin import FailedPrecondition, Job
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.core.command import SCHEMA
@@ -46,14 +46,6 @@ async def test_a_released_cluster_is_upgraded_and_split_under_load(mixed, releas
         assert await client.locate_namespaces(["default", "fresh"]) == {"default": 0, "fresh": 1}
         await load.audit()
         assert_release_refuses(mixed, release, "n1")
-
-
-async def until_ready(cluster, node_id):
-    async def is_ready():
-        pid = cluster.scratch.processes[node_id].pid
-        return f" pid {pid}\n" in cluster.scratch.tail(node_id, 10_000) + "\n"
-
-    await cluster.until(f"{node_id} is ready", is_ready)
 
 
 def absence(log):

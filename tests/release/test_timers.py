@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_4, until_shards_use
+from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job, Trigger
 
 

@@ -2,8 +2,8 @@
 
 from opentelemetry.sdk.trace import TracerProvider
 
-from tests.release.test_mixed_cluster import assert_same_state, make_leader
 from tests.support.cluster import PATIENCE_S
+from tests.support.upgrades import assert_same_state, make_leader
 from tocsin import AsyncClient, Job
 
 

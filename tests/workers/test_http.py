@@ -15,42 +15,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.http_jobs import LOCAL, RUN, WITHIN, call, failure
 from tests.support.http_site import Answer, Site, ok, reply
-from tocsin import AttemptFailed, Cancelled, Context, Job, RetryPolicy, RunState
+from tocsin import Cancelled, Job, RetryPolicy, RunState
 from tocsin.context import Control
 from tocsin.testing import Cluster, run_handler
 from tocsin.workers import http as worker
 from tocsin.workers._addresses import AddressPolicy, AddressRefused, resolved
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
-
-WITHIN = 30.0
-LOCAL = AddressPolicy(networks=(ipaddress.ip_network("127.0.0.0/8"),))
-RUN = "a/ping/20270101T000000Z"
-
-
-def call(
-    payload: dict[str, Any],
-    *,
-    policy: AddressPolicy = LOCAL,
-    tls: Any = None,
-    proxy=None,
-    secrets=None,
-    **context: Any,
-) -> Any:
-    """What one attempt of a job with this payload gives."""
-
-    def handle(ctx: Context) -> dict[str, Any]:
-        request = HttpPayload.from_json_bytes(json.dumps(payload).encode())
-        return worker.run_http(ctx, request, policy=policy, tls=tls, proxy=proxy, secrets=secrets)
-
-    return run_handler(handle, run=RUN, **context).result
-
-
-def failure(payload: dict[str, Any], **options: Any) -> AttemptFailed:
-    with pytest.raises(AttemptFailed) as caught:
-        call(payload, **options)
-    return caught.value
-
 
 # -- requests and answers --------------------------------------------------------------------------
 

@@ -8,8 +8,8 @@ from urllib.parse import parse_qsl
 
 import pytest
 
+from tests.support.http_jobs import LOCAL, WITHIN
 from tests.support.http_site import Site, ok, reply
-from tests.workers.test_http import LOCAL, WITHIN
 from tocsin import AttemptFailed
 from tocsin.testing import run_handler
 from tocsin.worker._secrets import Secrets

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
+from tests.support.http_jobs import LOCAL, call, failure
 from tests.support.http_site import Site, reply
-from tests.workers.test_http import LOCAL, call, failure
 from tocsin import Context, Draining, Job, Overloaded, RetryPolicy, RunState, TimedOut
 from tocsin.testing import Cluster, run_handler
 from tocsin.worker._secrets import Secrets

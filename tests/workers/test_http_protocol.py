@@ -7,8 +7,8 @@ import threading
 
 import pytest
 
+from tests.support.http_jobs import WITHIN, call, failure
 from tests.support.http_site import Site, ok, reply
-from tests.workers.test_http import WITHIN, call, failure
 from tocsin.workers import _http_sender, _http_transport
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError, check_url
 from tocsin.workers.secrets import Secrets

@@ -7,8 +7,8 @@ import ssl
 
 import pytest
 
+from tests.support.http_jobs import WITHIN, call, failure
 from tests.support.http_site import Site, reply, self_signed
-from tests.workers.test_http import WITHIN, call, failure
 from tocsin.cli.worker_http import _tls
 from tocsin.workers._addresses import matches_host
 from tocsin.workers.http import AddressPolicy, Proxy

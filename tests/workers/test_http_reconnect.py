@@ -9,8 +9,8 @@ import threading
 
 import pytest
 
+from tests.support.http_jobs import WITHIN, call, failure
 from tests.support.http_site import Site, self_signed
-from tests.workers.test_http import WITHIN, call, failure
 from tocsin.workers import _http_transport
 
 LAST = 3

@@ -9,8 +9,8 @@ import tracemalloc
 import pytest
 
 from tests.support.api import until
+from tests.support.http_jobs import LOCAL, call
 from tests.support.http_site import reply
-from tests.workers.test_http import LOCAL, call
 from tocsin import AttemptFailed, Cancelled, LeaseLost
 from tocsin.testing import run_handler
 from tocsin.workers.http import run_http

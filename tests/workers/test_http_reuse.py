@@ -6,8 +6,8 @@ import threading
 import pytest
 
 from tests.support.api import until
+from tests.support.http_jobs import LOCAL
 from tests.support.http_site import ok, reply, site
-from tests.workers.test_http import LOCAL
 from tocsin import Job, RetryPolicy, RunState
 from tocsin.testing import Cluster
 from tocsin.workers import _http_connections

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.api import until
+from tests.support.http_jobs import LOCAL
 from tests.support.programs import require
-from tests.workers.test_http import LOCAL
 from tocsin import Job, OverlapPolicy, RetryPolicy, RunState
 from tocsin.testing import Cluster
 from tocsin.workers.http import create_http_worker

@@ -1,0 +1,3 @@
+from tests.support.pipeline import p
+
+__all__ = ["p"]

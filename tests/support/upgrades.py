@@ -1,0 +1,72 @@
+"""Steps and checks for clusters whose nodes run different releases."""
+
+import itertools
+import re
+from contextlib import suppress
+from functools import partial
+
+from tests.support.cluster import PATIENCE_S
+from tests.support.folders import fingerprint
+from tests.support.released import V0_1
+from tocsin import ApiError, Job
+from tocsin_node.verify.replicas import final_states, read_digest
+
+
+async def make_leader(cluster, client, node_id):
+    async def leads():
+        if await cluster.leader(client) == node_id:
+            return True
+        with suppress(ApiError):  # the node may still be starting
+            await client.transfer_leadership(node_id)
+        return False
+
+    await cluster.until(f"{node_id} is the leader", leads)
+
+
+async def assert_same_state(cluster, client):
+    read = partial(read_digest, client, cluster.scratch.folder)
+    leader = await cluster.leader(client)
+    found = await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
+    assert len({(each.index, each.digest) for each in found.states}) == 1, found
+
+
+async def write_until_compacted(cluster, client, node_ids):
+    """Writes until these nodes have deleted all the log that they have now."""
+    data, numbers = cluster.scratch.folder / "data", itertools.count()
+    segments = [max((data / node / "journal").glob("*.seg")) for node in node_ids]
+
+    async def compacted():
+        payload = Job.json(number=next(numbers), padding="x" * 200_000)
+        await client.apply_job(Job(name="large", handler="h", payload=payload))
+        return not any(segment.exists() for segment in segments)
+
+    await cluster.until("the log is compacted", compacted)
+
+
+async def until_schema(cluster, client, schema, node_ids):
+    async def reached():
+        with suppress(ApiError):
+            return {(await client.node_diagnostics(node)).schema for node in node_ids} == {schema}
+
+    await cluster.until(f"{node_ids} use schema {schema}", reached)
+
+
+def assert_release_refuses(cluster, release, node_id):
+    scratch = cluster.scratch
+    scratch.kill(node_id)
+    before = fingerprint(scratch.folder / "data" / node_id)
+    cluster.start_node(node_id, released=True)
+    assert scratch.processes[node_id].wait(PATIENCE_S) != 0
+    if release == V0_1:
+        assert "belongs to another format" in scratch.tail(node_id, 2)
+        assert fingerprint(scratch.folder / "data" / node_id) == before
+    else:
+        assert re.search("upgrade this node|another format", scratch.tail(node_id, 5))
+
+
+async def until_ready(cluster, node_id):
+    async def is_ready():
+        pid = cluster.scratch.processes[node_id].pid
+        return f" pid {pid}\n" in cluster.scratch.tail(node_id, 10_000) + "\n"
+
+    await cluster.until(f"{node_id} is ready", is_ready)
