@@ -81,6 +81,8 @@ class GridCell:
         covering_run_count, covered_count: How many runs stand for several times, and how many times
             they cover in any period.
         blocked, blocked_by: Whether `run` waits for a time that needs repair, and the failed run.
+            An `after` job is blocked if such a time has kept it from getting a run.
+        upstream_unmet: Every failed time has a stored run that failed as `upstream-unmet`.
         unscheduled: `time` is the due time of a run that has no nominal time.
     """
 
@@ -95,6 +97,7 @@ class GridCell:
     blocked: bool = False
     blocked_by: str = ""
     unscheduled: bool = False
+    upstream_unmet: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -30,7 +30,8 @@ EXEMPT = {
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications ListStallsRequest.undone
-        ListStallsRequest.short_leases ListWorkersRequest.queue
+        ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
+        ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads
     """,
     "an older node has no archive, and answers as one whose archive is off": """
         GetRunRequest.with_archived ListRunsRequest.with_archived GetJobGridRequest.with_archived

@@ -36,6 +36,8 @@ class JobRepair:
         succeeded_count, unfinished_count: Times that are left alone.
         unknown_count: Times whose result is no longer known. They are never run.
         paused_count: Times that have not fired because the job is paused.
+        following_count: Times without a run, which `after` starts once their upstream time is
+            repaired. They are not in `Repair.run_count`.
         left_out: None of its times is run, because the caller is not its operator.
         problems: The first 20 unsuccessful times, and the first 20 unknown ones.
     """
@@ -52,6 +54,7 @@ class JobRepair:
     paused_count: int = 0
     left_out: bool = False
     problems: tuple[RepairProblem, ...] = ()
+    following_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

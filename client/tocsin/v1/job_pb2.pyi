@@ -4127,6 +4127,7 @@ class JobRepair(_message.Message):
     PAUSED_COUNT_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
+    FOLLOWING_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     failed_count: _builtins.int
@@ -4151,6 +4152,10 @@ class JobRepair(_message.Message):
     """Times that have not fired because the job is paused."""
     left_out: _builtins.bool
     """None of its times is run, because the caller is not its operator."""
+    following_count: _builtins.int
+    """Times without a run, which `after` starts once their upstream time is repaired. They are not in
+    `Repair.run_count`.
+    """
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairProblem]:
         """The first 20 times that failed or were cancelled, skipped or missed, and the first 20 unknown."""
@@ -4170,10 +4175,11 @@ class JobRepair(_message.Message):
         paused_count: _builtins.int = ...,
         left_out: _builtins.bool = ...,
         problems: _abc.Iterable[Global___RepairProblem] | None = ...,
+        following_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "following_count", b"following_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

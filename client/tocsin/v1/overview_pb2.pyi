@@ -1091,6 +1091,7 @@ class GridCell(_message.Message):
     UNSCHEDULED_FIELD_NUMBER: _builtins.int
     BLOCKED_FIELD_NUMBER: _builtins.int
     BLOCKED_BY_FIELD_NUMBER: _builtins.int
+    UPSTREAM_UNMET_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """The state that most needs attention, as in `GraphNode`, or empty if the period has no time. It
     is `covered` instead of `succeeded` if one run stood for several times.
@@ -1110,9 +1111,13 @@ class GridCell(_message.Message):
     unscheduled: _builtins.bool
     """`time` is the due time of a run that has no nominal time."""
     blocked: _builtins.bool
-    """`run` waits, directly or not, for a time that needs repair."""
+    """`run` waits, directly or not, for a time that needs repair. For an `after` job, such a time has
+    kept it from getting a run, so `state` can be empty.
+    """
     blocked_by: _builtins.str
     """The run that failed, if it is stored and the caller may view it."""
+    upstream_unmet: _builtins.bool
+    """Every failed time has a stored run that failed as `upstream-unmet`."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """A time in that state: the first that has a stored run, or else the first."""
@@ -1131,10 +1136,11 @@ class GridCell(_message.Message):
         unscheduled: _builtins.bool = ...,
         blocked: _builtins.bool = ...,
         blocked_by: _builtins.str = ...,
+        upstream_unmet: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated", "unscheduled", b"unscheduled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated", "unscheduled", b"unscheduled", "upstream_unmet", b"upstream_unmet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -538,8 +538,8 @@ class Run(_message.Message):
     awaits_needs: _builtins.bool
     """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
     payload: _builtins.bytes
-    """The payload that its handler receives. Exports and GetRun `with_payload` set it, but not for a
-    viewer.
+    """The payload that its handler receives. Exports, `with_payload` and `with_small_payloads` set it,
+    but not for a viewer.
     """
     blocked_by: _builtins.str
     """If it waits for its needs, or failed for them, the failed or cancelled run that is the root
@@ -1049,6 +1049,7 @@ class ListRunsRequest(_message.Message):
     FILTER_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     WITH_ARCHIVED_FIELD_NUMBER: _builtins.int
+    WITH_SMALL_PAYLOADS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A job as `{namespace}/{job}`, a namespace, or empty for all jobs."""
     page_size: _builtins.int
@@ -1066,6 +1067,10 @@ class ListRunsRequest(_message.Message):
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     with_archived: _builtins.bool
     """Also list archived runs. Each page searches the archive for at most 2 seconds. Default: false."""
+    with_small_payloads: _builtins.bool
+    """Set `Run.payload` where a trigger gave the run its own, of at most 4 KiB, unless the run is
+    archived. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1075,10 +1080,11 @@ class ListRunsRequest(_message.Message):
         filter: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
         with_archived: _builtins.bool = ...,
+        with_small_payloads: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "stale_ok", b"stale_ok", "with_archived", b"with_archived"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "stale_ok", b"stale_ok", "with_archived", b"with_archived", "with_small_payloads", b"with_small_payloads"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
