@@ -18,112 +18,13 @@ Rules read nothing from the host. Any value that depends on it arrives in the co
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
+from tocsin_node.core import command as c
 from tocsin_node.core import schemas
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.cluster_records import Restored, Term, TimeBase
-from tocsin_node.core.command import (
-    AbortDeparture,
-    ActivateArrival,
-    AddShard,
-    AdoptNamespace,
-    AdvanceDeparture,
-    AdvanceFence,
-    AdvanceParent,
-    AdvanceWide,
-    ApplyAccess,
-    ApplyJobs,
-    BackfillRuns,
-    BeginArrival,
-    BeginBackfill,
-    BeginDeparture,
-    BeginExclusive,
-    BeginIncarnation,
-    BeginMove,
-    BeginRepair,
-    BeginTerm,
-    BeginTzdata,
-    CancelBackfills,
-    CancelDeleted,
-    CancelKey,
-    CancelRuns,
-    ClockBase,
-    CloseQueue,
-    CloseSession,
-    Command,
-    Complete,
-    ConfirmRelayed,
-    CopyChecked,
-    CopyRows,
-    CreateJob,
-    CreateJobs,
-    DeleteCalendar,
-    DeleteGate,
-    DeleteJob,
-    DiscardArrival,
-    DismissFailures,
-    EnableAuth,
-    EndBackfill,
-    EndChildren,
-    EndExclusive,
-    EndSessions,
-    EndWide,
-    Expire,
-    FailUnmet,
-    Fire,
-    FoundShard,
-    Grant,
-    HostsAbsent,
-    JoinHost,
-    KeepEvents,
-    Lapse,
-    LeaseUsed,
-    MoveRuns,
-    OpenQueue,
-    OpenSession,
-    PauseGate,
-    PauseJob,
-    PlaceNamespace,
-    RaiseAlert,
-    RaiseOverdue,
-    RecordAction,
-    RecordActivity,
-    RecordOldWorkers,
-    RelayEvents,
-    Release,
-    ReleaseRuns,
-    RemoveHost,
-    RepairTimes,
-    ReplanJob,
-    ReplanZones,
-    ReportAlarms,
-    ReportIncident,
-    ReportMove,
-    RerunTimes,
-    RescheduleRun,
-    ResumeJob,
-    RetryRuns,
-    RevokeToken,
-    SaveCheckpoint,
-    SendWithheld,
-    SetByteLimits,
-    SetCalendar,
-    SetGate,
-    SetShardState,
-    SettleJob,
-    SetZones,
-    SignIn,
-    SkipHandled,
-    StagePiece,
-    SweepRuns,
-    SwitchTimeouts,
-    TriggerJob,
-    UpdateJob,
-    UpdateRuns,
-    UseSchema,
-    VerifyArrival,
-)
+from tocsin_node.core.command import Command
 from tocsin_node.core.fastpath.jobs import create_jobs
 from tocsin_node.core.model import release_order
 from tocsin_node.core.moving import arrivals, departures
@@ -180,7 +81,7 @@ from tocsin_node.core.store.state import State
 
 # From this schema on, the state stores time zone rules. Once `state.tzdata` has a value, a new
 # leader then leaves it alone, and only the `BeginTzdata` command changes it.
-_KEEPS_RULES = SetZones.schema
+_KEEPS_RULES = c.SetZones.schema
 IN_FLIGHT_MAX = 1_000  # the most names of leased runs that a `Restored` record lists
 
 
@@ -262,19 +163,19 @@ def _shard_refusal(state: State, command: Command) -> Rejected | None:
     )
 
 
-def _use_schema(state: State, command: UseSchema) -> Result:
+def _use_schema(state: State, command: c.UseSchema) -> Result:
     if state.schema < schemas.STORED_RESULTS <= command.level:
         begin_results(state)
     state.schema = max(state.schema, command.level)
     return Applied()
 
 
-def _set_byte_limits(state: State, command: SetByteLimits) -> Result:
+def _set_byte_limits(state: State, command: c.SetByteLimits) -> Result:
     state.byte_limits = command.limits
     return Applied()
 
 
-def _record_activity(state: State, command: RecordActivity) -> Result:
+def _record_activity(state: State, command: c.RecordActivity) -> Result:
     uses = state.access.token_uses
     for id_, time_ms in command.token_uses:
         if (token := state.access.tokens.get(id_)) is not None and not token.parent:
@@ -283,7 +184,7 @@ def _record_activity(state: State, command: RecordActivity) -> Result:
     return Applied()
 
 
-def _begin_term(state: State, command: BeginTerm) -> Result:
+def _begin_term(state: State, command: c.BeginTerm) -> Result:
     if command.term > state.term:  # otherwise this repeats an applied command
         state.begin_term(Term(command.term, state.index, state.time_ms, command.node_id))
     state.limits = command.limits
@@ -295,14 +196,14 @@ def _begin_term(state: State, command: BeginTerm) -> Result:
     return Applied()
 
 
-def _clock_base(state: State, command: ClockBase) -> Result:
+def _clock_base(state: State, command: c.ClockBase) -> Result:
     state.base = TimeBase(
         command.source, command.node_id, command.forward_ms, state.index, state.time_ms
     )
     return Applied()
 
 
-def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
+def _begin_incarnation(state: State, command: c.BeginIncarnation) -> Result:
     if command.incarnation == state.incarnation:
         return Applied(repeated=True)
     if command.before != state.incarnation:
@@ -320,125 +221,116 @@ def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
     return Applied()
 
 
-_HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
-    BeginTerm: _begin_term,
-    CreateJob: jobs.create_job,
-    UpdateJob: jobs.update_job,
-    DeleteJob: jobs.delete_job,
-    PauseJob: jobs.pause_job,
-    ResumeJob: jobs.resume_job,
-    TriggerJob: jobs.trigger_job,
-    Fire: occurrences.fire,
-    CancelRuns: runs.cancel_runs,
-    CancelKey: keyed.cancel_key,
-    Grant: runs.grant,
-    Complete: runs.complete,
-    Release: runs.release,
-    Expire: runs.expire,
-    Lapse: runs.lapse,
-    AdvanceFence: fences.advance,
-    RetryRuns: runs.retry_runs,
-    MoveRuns: stranded.move_runs,
-    UpdateRuns: updating.update_runs,
-    DismissFailures: unrepaired.dismiss,
-    SkipHandled: handled.skip,
-    RescheduleRun: reschedule.reschedule_run,
-    AdvanceParent: parents.advance,
-    EndChildren: parents.end_children,
-    JoinHost: hosts.join,
-    HostsAbsent: hosts.mark_absent,
-    RemoveHost: hosts.remove,
-    ReleaseRuns: needs.release_runs,
-    SwitchTimeouts: needs.switch_timeouts,
-    FailUnmet: runs.fail_unmet,
-    RerunTimes: reruns.rerun_times,
-    SweepRuns: runs.sweep_runs,
-    CancelDeleted: jobs.cancel_deleted,
-    SettleJob: occurrences.settle_job,
-    SetGate: limits.set_gate,
-    PauseGate: limits.pause_gate,
-    DeleteGate: limits.delete_gate,
-    SaveCheckpoint: runs.save_checkpoint,
-    LeaseUsed: runs.lease_used,
-    RaiseAlert: alerts.raise_alert,
-    RaiseOverdue: overdue.raise_overdue,
-    ReportAlarms: notifications.report_alarms,
-    ReportIncident: incidents.report,
-    SendWithheld: late_events.send,
-    SetByteLimits: _set_byte_limits,
-    UseSchema: _use_schema,
-    BeginIncarnation: _begin_incarnation,
-    ApplyJobs: jobs.apply_jobs,
-    CreateJobs: create_jobs,
-    SetCalendar: calendars.set_calendar,
-    DeleteCalendar: calendars.delete_calendar,
-    ReplanJob: jobs.replan_job,
-    AdvanceWide: bulk.advance,
-    EndWide: bulk.end,
-    SetZones: zones.set_zones,
-    BeginTzdata: zones.begin_tzdata,
-    ReplanZones: jobs.replan_zones,
-    ClockBase: _clock_base,
-    BeginBackfill: backfills.begin_backfill,
-    BackfillRuns: backfills.backfill_runs,
-    EndBackfill: backfills.end_backfill,
-    CancelBackfills: backfills.cancel_backfills,
-    BeginRepair: repairs.begin_repair,
-    RepairTimes: repairs.repair_times,
-    EnableAuth: access.enable_auth,
-    ApplyAccess: access.apply_access,
-    RevokeToken: access.revoke_token,
-    OpenSession: access.open_session,
-    CloseSession: access.close_session,
-    SignIn: sign_ins.sign_in,
-    EndSessions: sign_ins.end_sessions,
-    RecordAction: lambda state, command: Applied(),
-    RecordActivity: _record_activity,
-    AddShard: shards.add_shard,
-    SetShardState: shards.set_shard_state,
-    FoundShard: shards.found_shard,
-    KeepEvents: removed_logs.keep_events,
-    PlaceNamespace: placement.place_namespace,
-    AdoptNamespace: placement.adopt_namespace,
-    CloseQueue: anchors.close_queue,
-    OpenQueue: anchors.open_queue,
-    BeginExclusive: exclusive.begin,
-    EndExclusive: exclusive.end,
-    BeginMove: move_records.begin,
-    ReportMove: move_records.report,
-    BeginDeparture: departures.begin,
-    AdvanceDeparture: departures.advance,
-    AbortDeparture: departures.abort,
-    BeginArrival: arrivals.begin,
-    StagePiece: arrivals.stage,
-    VerifyArrival: arrivals.verify,
-    ActivateArrival: arrivals.activate,
-    DiscardArrival: arrivals.discard,
-    RecordOldWorkers: old_workers.record_old_workers,
-    CopyRows: copies.copy_rows,
-    CopyChecked: copies.copy_checked,
-    RelayEvents: relay.receive,
-    ConfirmRelayed: relay.confirm,
-}
+class Rule(NamedTuple):
+    kind: type[Command]
+    apply: Callable[[State, Any], Result]
+    # Run by `refusal` before the command is proposed, so it must not depend on other commands in
+    # the same log entry.
+    check: Callable[[State, Any], Rejected | None] | None = None
 
-# The checks that `refusal` runs before a command is proposed. They are safe to run early, because
-# they do not depend on other commands in the same log entry.
-_CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
-    ApplyAccess: access.cannot_apply,
-    RevokeToken: access.cannot_revoke,
-    BeginBackfill: backfills.cannot_begin,
-    CreateJob: jobs.cannot_create,
-    DeleteJob: jobs.cannot_delete,
-    TriggerJob: jobs.cannot_trigger,
-    RescheduleRun: reschedule.cannot_reschedule,
-    SetGate: limits.cannot_set_gate,
-    PauseGate: limits.cannot_set_gate,
-    DeleteGate: limits.cannot_delete_gate,
-    SetCalendar: calendars.set_refusal,
-    DeleteCalendar: calendars.delete_refusal,
-    AdvanceFence: fences.refusal,
-    RemoveHost: hosts.cannot_remove,
-}
+
+RULES = (
+    Rule(c.BeginTerm, _begin_term),
+    Rule(c.CreateJob, jobs.create_job, jobs.cannot_create),
+    Rule(c.UpdateJob, jobs.update_job),
+    Rule(c.DeleteJob, jobs.delete_job, jobs.cannot_delete),
+    Rule(c.PauseJob, jobs.pause_job),
+    Rule(c.ResumeJob, jobs.resume_job),
+    Rule(c.TriggerJob, jobs.trigger_job, jobs.cannot_trigger),
+    Rule(c.Fire, occurrences.fire),
+    Rule(c.CancelRuns, runs.cancel_runs),
+    Rule(c.CancelKey, keyed.cancel_key),
+    Rule(c.Grant, runs.grant),
+    Rule(c.Complete, runs.complete),
+    Rule(c.Release, runs.release),
+    Rule(c.Expire, runs.expire),
+    Rule(c.Lapse, runs.lapse),
+    Rule(c.AdvanceFence, fences.advance, fences.refusal),
+    Rule(c.RetryRuns, runs.retry_runs),
+    Rule(c.MoveRuns, stranded.move_runs),
+    Rule(c.UpdateRuns, updating.update_runs),
+    Rule(c.DismissFailures, unrepaired.dismiss),
+    Rule(c.SkipHandled, handled.skip),
+    Rule(c.RescheduleRun, reschedule.reschedule_run, reschedule.cannot_reschedule),
+    Rule(c.AdvanceParent, parents.advance),
+    Rule(c.EndChildren, parents.end_children),
+    Rule(c.JoinHost, hosts.join),
+    Rule(c.HostsAbsent, hosts.mark_absent),
+    Rule(c.RemoveHost, hosts.remove, hosts.cannot_remove),
+    Rule(c.ReleaseRuns, needs.release_runs),
+    Rule(c.SwitchTimeouts, needs.switch_timeouts),
+    Rule(c.FailUnmet, runs.fail_unmet),
+    Rule(c.RerunTimes, reruns.rerun_times),
+    Rule(c.SweepRuns, runs.sweep_runs),
+    Rule(c.CancelDeleted, jobs.cancel_deleted),
+    Rule(c.SettleJob, occurrences.settle_job),
+    Rule(c.SetGate, limits.set_gate, limits.cannot_set_gate),
+    Rule(c.PauseGate, limits.pause_gate, limits.cannot_set_gate),
+    Rule(c.DeleteGate, limits.delete_gate, limits.cannot_delete_gate),
+    Rule(c.SaveCheckpoint, runs.save_checkpoint),
+    Rule(c.LeaseUsed, runs.lease_used),
+    Rule(c.RaiseAlert, alerts.raise_alert),
+    Rule(c.RaiseOverdue, overdue.raise_overdue),
+    Rule(c.ReportAlarms, notifications.report_alarms),
+    Rule(c.ReportIncident, incidents.report),
+    Rule(c.SendWithheld, late_events.send),
+    Rule(c.SetByteLimits, _set_byte_limits),
+    Rule(c.UseSchema, _use_schema),
+    Rule(c.BeginIncarnation, _begin_incarnation),
+    Rule(c.ApplyJobs, jobs.apply_jobs),
+    Rule(c.CreateJobs, create_jobs),
+    Rule(c.SetCalendar, calendars.set_calendar, calendars.set_refusal),
+    Rule(c.DeleteCalendar, calendars.delete_calendar, calendars.delete_refusal),
+    Rule(c.ReplanJob, jobs.replan_job),
+    Rule(c.AdvanceWide, bulk.advance),
+    Rule(c.EndWide, bulk.end),
+    Rule(c.SetZones, zones.set_zones),
+    Rule(c.BeginTzdata, zones.begin_tzdata),
+    Rule(c.ReplanZones, jobs.replan_zones),
+    Rule(c.ClockBase, _clock_base),
+    Rule(c.BeginBackfill, backfills.begin_backfill, backfills.cannot_begin),
+    Rule(c.BackfillRuns, backfills.backfill_runs),
+    Rule(c.EndBackfill, backfills.end_backfill),
+    Rule(c.CancelBackfills, backfills.cancel_backfills),
+    Rule(c.BeginRepair, repairs.begin_repair),
+    Rule(c.RepairTimes, repairs.repair_times),
+    Rule(c.EnableAuth, access.enable_auth),
+    Rule(c.ApplyAccess, access.apply_access, access.cannot_apply),
+    Rule(c.RevokeToken, access.revoke_token, access.cannot_revoke),
+    Rule(c.OpenSession, access.open_session),
+    Rule(c.CloseSession, access.close_session),
+    Rule(c.SignIn, sign_ins.sign_in),
+    Rule(c.EndSessions, sign_ins.end_sessions),
+    Rule(c.RecordAction, lambda state, command: Applied()),
+    Rule(c.RecordActivity, _record_activity),
+    Rule(c.AddShard, shards.add_shard),
+    Rule(c.SetShardState, shards.set_shard_state),
+    Rule(c.FoundShard, shards.found_shard),
+    Rule(c.KeepEvents, removed_logs.keep_events),
+    Rule(c.PlaceNamespace, placement.place_namespace),
+    Rule(c.AdoptNamespace, placement.adopt_namespace),
+    Rule(c.CloseQueue, anchors.close_queue),
+    Rule(c.OpenQueue, anchors.open_queue),
+    Rule(c.BeginExclusive, exclusive.begin),
+    Rule(c.EndExclusive, exclusive.end),
+    Rule(c.BeginMove, move_records.begin),
+    Rule(c.ReportMove, move_records.report),
+    Rule(c.BeginDeparture, departures.begin),
+    Rule(c.AdvanceDeparture, departures.advance),
+    Rule(c.AbortDeparture, departures.abort),
+    Rule(c.BeginArrival, arrivals.begin),
+    Rule(c.StagePiece, arrivals.stage),
+    Rule(c.VerifyArrival, arrivals.verify),
+    Rule(c.ActivateArrival, arrivals.activate),
+    Rule(c.DiscardArrival, arrivals.discard),
+    Rule(c.RecordOldWorkers, old_workers.record_old_workers),
+    Rule(c.CopyRows, copies.copy_rows),
+    Rule(c.CopyChecked, copies.copy_checked),
+    Rule(c.RelayEvents, relay.receive),
+    Rule(c.ConfirmRelayed, relay.confirm),
+)
+_HANDLERS = {rule.kind: rule.apply for rule in RULES}
+_CHECKS = {rule.kind: rule.check for rule in RULES}
 
 _GROUP_HANDLERS: dict[type[Group], Callable[[State, Any], list[Result]]] = {
     Fires: occurrences.fire_all,

@@ -9,7 +9,10 @@ A replica that meets an unknown tag must stop.
 # ruff: noqa: F401  # every command and record is imported from here
 from __future__ import annotations
 
+import functools
 import hashlib
+import operator
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -138,106 +141,17 @@ class UnknownCommand(msgspec.ValidationError):
     """The log holds a command of a newer release, which this replica cannot apply."""
 
 
-AnyCommand = (
-    BeginTerm
-    | CreateJob
-    | UpdateJob
-    | DeleteJob
-    | PauseJob
-    | ResumeJob
-    | TriggerJob
-    | Fire
-    | CancelRuns
-    | Grant
-    | Complete
-    | Release
-    | Expire
-    | Lapse
-    | AdvanceFence
-    | RetryRuns
-    | MoveRuns
-    | UpdateRuns
-    | RescheduleRun
-    | CancelKey
-    | DismissFailures
-    | SkipHandled
-    | AdvanceParent
-    | EndChildren
-    | JoinHost
-    | HostsAbsent
-    | RemoveHost
-    | ReleaseRuns
-    | FailUnmet
-    | SwitchTimeouts
-    | RerunTimes
-    | SweepRuns
-    | CancelDeleted
-    | SettleJob
-    | SetGate
-    | PauseGate
-    | DeleteGate
-    | SaveCheckpoint
-    | LeaseUsed
-    | RaiseAlert
-    | RaiseOverdue
-    | ReportAlarms
-    | ReportIncident
-    | SendWithheld
-    | UseSchema
-    | SetByteLimits
-    | BeginIncarnation
-    | ApplyJobs
-    | CreateJobs
-    | SetCalendar
-    | DeleteCalendar
-    | ReplanJob
-    | AdvanceWide
-    | EndWide
-    | SetZones
-    | BeginTzdata
-    | ReplanZones
-    | ClockBase
-    | BeginBackfill
-    | BackfillRuns
-    | EndBackfill
-    | CancelBackfills
-    | BeginRepair
-    | RepairTimes
-    | EnableAuth
-    | ApplyAccess
-    | RevokeToken
-    | OpenSession
-    | CloseSession
-    | SignIn
-    | EndSessions
-    | RecordAction
-    | AddShard
-    | SetShardState
-    | FoundShard
-    | KeepEvents
-    | PlaceNamespace
-    | AdoptNamespace
-    | CloseQueue
-    | OpenQueue
-    | BeginExclusive
-    | EndExclusive
-    | RecordActivity
-    | BeginMove
-    | ReportMove
-    | BeginDeparture
-    | AdvanceDeparture
-    | AbortDeparture
-    | BeginArrival
-    | StagePiece
-    | VerifyArrival
-    | ActivateArrival
-    | DiscardArrival
-    | RecordOldWorkers
-    | CopyRows
-    | CopyChecked
-    | RelayEvents
-    | ConfirmRelayed
-)
+if TYPE_CHECKING:
+    AnyCommand = Command
+else:
+    # The decoder needs a union. It consists of the commands imported above that have a tag.
+    _kinds = [
+        each
+        for each in list(globals().values())
+        if isinstance(each, type) and issubclass(each, Command)
+        if each.__struct_config__.tag is not None
+    ]
+    AnyCommand = functools.reduce(operator.or_, _kinds)
 
 
 _encoder = msgspec.msgpack.Encoder()
