@@ -26,6 +26,7 @@ from tocsin.errors import (
 )
 from tocsin.schedule import At
 from tocsin.types import After, Job, PauseCause, Trigger
+from tocsin_node.core.model import manual_run_name
 from tocsin_node.shards.backup.namespace import SavedJob, SavedNamespace
 
 NAMES_SHOWN = 10
@@ -211,7 +212,7 @@ class Returning:
         for name, each in timers.items():
             # The cluster may remember the first request ID, and would take it for a repeat.
             id_ = "restored-" + hashlib.sha256(f"{name} {job.uid}".encode()).hexdigest()[:32]
-            if not (each.key in used or name in keys or f"{job.name}/manual-{id_}" in keys):
+            if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):
                 found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
         return found
 

@@ -1029,6 +1029,16 @@ def namespace_of(name: str) -> str:
     return name.partition("/")[0]
 
 
+def manual_run_name(job: str, request_id: str) -> str:
+    """The name of the run that a trigger creates."""
+    return f"{job}/manual-{request_id}"
+
+
+def is_rerun_name(name: str) -> bool:
+    """Whether a run's name has the `~` suffix of a backfill or repair that runs a time again."""
+    return "~" in name
+
+
 @functools.lru_cache(maxsize=10_000)
 def utc_name(time_ms: int) -> str:
     """Formats a whole-second instant for a run name: 20261129T070000Z."""

@@ -21,6 +21,7 @@ from tocsin_node.core.model import (
     Range,
     Run,
     RunState,
+    is_rerun_name,
     utc_name,
 )
 from tocsin_node.core.store import out_of_date
@@ -186,7 +187,7 @@ class JobStates:
                 singles.append(TimeState(time_ms, backfilled[time_ms].name.lower()))
             else:
                 singles.append(self._single(reader, time_ms, last, time_ms in own, covers))
-            is_again = last is not None and "~" in last.name
+            is_again = last is not None and is_rerun_name(last.name)
             is_again |= time_ms in own and not is_forgotten(state, job, time_ms)
             if time_ms in backfilled or (is_again and not ledger.range_at(time_ms)):
                 self._off_ledger.add(time_ms)

@@ -7,6 +7,7 @@ from typing import Any
 
 from tocsin_node.core import command as commands
 from tocsin_node.core.access import AccessEvent, Actor
+from tocsin_node.core.model import manual_run_name
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store.state import State
@@ -66,7 +67,8 @@ def apply_as(
 def _targets(state: State, command: commands.Command, value: Any) -> Iterable[str]:
     """Names what an applied command changed. Never includes a payload."""
     if isinstance(command, commands.TriggerJob):
-        is_kept = command.keep_existing and not value.name.endswith(f"/manual-{command.request.id}")
+        own = manual_run_name(command.name, command.request.id)
+        is_kept = command.keep_existing and value.name != own
         return [] if is_kept else [value.name]
     if isinstance(command, commands.UpdateRuns):
         # One event for the whole request, because a million would evict all others.

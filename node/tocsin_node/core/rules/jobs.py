@@ -37,6 +37,7 @@ from tocsin_node.core.model import (
     RunProgress,
     WideKind,
     first_stage,
+    manual_run_name,
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -397,7 +398,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     if (refused := cannot_trigger(state, command)) is not None:
         return refused
     job = state.jobs[command.name]
-    name = f"{job.name}/manual-{command.request.id}"
+    name = manual_run_name(job.name, command.request.id)
     if _holds_id(state, name):
         # The request id is forgotten, but its run exists. The service rejects the request if it is
         # not a repeat; see `created_by`.
@@ -467,7 +468,7 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
     if state.schema >= schemas.FREE_REPEATED_TRIGGERS and _holds_id(
-        state, f"{command.name}/manual-{command.request.id}"
+        state, manual_run_name(command.name, command.request.id)
     ):
         return None  # a repeated trigger creates no run, so no limit applies
     job = state.jobs[command.name]

@@ -31,6 +31,7 @@ from tocsin_node.core.model import (
     Range,
     Run,
     RunState,
+    is_rerun_name,
     utc_name,
 )
 from tocsin_node.core.store import out_of_date
@@ -46,7 +47,7 @@ class ResultReader:
     def __init__(self, state: State, job: Job) -> None:
         self._state, self._job = state, job
         unfinished = (*state.pending.get(job.name, ()), *state.active.get(job.name, ()))
-        runs = (state.runs[name] for name in unfinished if "~" in name)
+        runs = (state.runs[name] for name in unfinished if is_rerun_name(name))
         self._again = {run.nominal_time_ms: run.state for run in runs if _is_again(run)}
 
     def at(self, time_ms: int) -> RunState | None:
@@ -321,7 +322,7 @@ def _was_skipped(state: State, name: str, time_ms: int) -> bool:
 
 
 def _is_again(run: Run) -> bool:
-    return run.cause is Cause.BACKFILL and "~" in run.name
+    return run.cause is Cause.BACKFILL and is_rerun_name(run.name)
 
 
 def nominal_ms(run: str) -> int:

@@ -34,6 +34,7 @@ from tocsin_node.core.model import (
     RunState,
     ScopeKind,
     WideKind,
+    is_rerun_name,
     namespace_of,
 )
 from tocsin_node.core.rules import capacity, restores, zones
@@ -386,7 +387,7 @@ def _results(state: State, job: Job) -> Results | None:
     own = state.run_indexes.get(job.name)
     for run in map(state.runs.__getitem__, reversed(own.done) if own else ()):
         time_ms = run.nominal_time_ms
-        if run.state is RunState.SUCCEEDED and time_ms is not None and "~" not in run.name:
+        if run.state is RunState.SUCCEEDED and time_ms is not None and not is_rerun_name(run.name):
             if time_ms <= retention.since_ms and results.get(time_ms) is None:
                 return results.with_result(time_ms, run.state)
             break

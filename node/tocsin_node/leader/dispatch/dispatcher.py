@@ -20,6 +20,7 @@ from tocsin_node.core.model import (
     Run,
     RunProgress,
     RunState,
+    manual_run_name,
     utc_name,
 )
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
@@ -415,7 +416,7 @@ def _runs_of(making: Iterable[Command | Group]) -> Iterator[tuple[str, str, byte
     """Yields the job, run name and payload override of each run that commands should create."""
     for one in making:
         if isinstance(one, TriggerJob) and not (one.delay_ms or one.at_time_ms or one.key):
-            yield one.name, f"{one.name}/manual-{one.request.id}", one.payload
+            yield one.name, manual_run_name(one.name, one.request.id), one.payload
         elif isinstance(one, Fires) and len(one.decisions) == 1:
             occurrence_ms = one.decisions[0].occurrence_ms
             if occurrence_ms is not None:

@@ -23,7 +23,7 @@ from tocsin_node.admission.fields import trigger_key
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
-from tocsin_node.core.model import Job, Run, idempotency_key, namespace_of
+from tocsin_node.core.model import Job, Run, idempotency_key, manual_run_name, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.core.rules.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
@@ -485,7 +485,7 @@ def _input_of(trigger: Trigger, field: str, faults: Violations) -> tuple[object,
 
 
 def _own_run(command: commands.TriggerJob) -> str:
-    return f"{command.name}/manual-{command.request.id}"
+    return manual_run_name(command.name, command.request.id)
 
 
 def _stopping() -> RequestError:
