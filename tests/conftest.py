@@ -58,6 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Leftovers())
     config.addinivalue_line("markers", "slow: takes over a second, or needs more than Python")
     config.addinivalue_line("markers", "quick: runs in `make test` although its file is slow")
+    config.addinivalue_line("markers", "repeats: left to `make chaos`, as CI runs a similar case")
     # A shell's background jobs ignore Ctrl-C, which the processes of tests would inherit.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

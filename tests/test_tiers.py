@@ -17,6 +17,9 @@ def test_new(): ...
 @pytest.mark.slow
 def test_marked(): ...
 
+@pytest.mark.parametrize("size", [1, pytest.param(2, marks=pytest.mark.repeats)])
+def test_sizes(size): ...
+
 @pytest.mark.skipif(False, reason="needs a program")
 def test_conditional(): ...
 
@@ -50,11 +53,12 @@ def collect(folder, *options):
 def test_each_test_is_in_exactly_one_tier(tmp_path):
     for name, source in FILES.items():
         (tmp_path / name).write_text(source)
-    quick = {"new", "exception", "seeds[7-a]", "seeds[7-b]", "seeds[8-a]", "seeds[8-b]"}
+    quick = {"new", "sizes[1]", "exception", "seeds[7-a]", "seeds[7-b]", "seeds[8-a]", "seeds[8-b]"}
     slow = {"marked", "conditional", "seeds[9-a]", "seeds[9-b]", "program", "module"}
     assert collect(tmp_path, "--tier=quick") == quick
     assert collect(tmp_path, "--tier=slow") == slow
-    assert collect(tmp_path) == quick | slow
+    assert collect(tmp_path, "--tier=repeats") == {"sizes[2]"}
+    assert collect(tmp_path) == quick | slow | {"sizes[2]"}
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Divides the main suite into tiers: quick (`make test`), slow (`make test-slow`) and seeds.
+"""Divides the main suite into tiers: quick (`make test`), slow (`make test-slow`), seeds, repeats.
 
 A test is slow if it has the `slow` mark or a `skipif` mark, or if its `seed` parameter is not among
 its first two. Otherwise it is slow if its file is, unless it has the `quick` mark. A file is slow
@@ -6,7 +6,8 @@ if it is listed in `SLOW_PATHS` or imports one of `SLOW_HARNESSES`.
 
 Of a `seed` parameter that counts from 0, those two tiers keep the first fifth, and at least
 `KEPT_SEEDS`. `make chaos` runs the rest. Any other list of seeds is kept whole, so that is the
-place for seeds that found a bug.
+place for seeds that found a bug. `make chaos` also runs the cases with the `repeats` mark, whose
+behaviour CI already tests with another release or size.
 """
 
 import functools
@@ -15,7 +16,7 @@ from collections import defaultdict
 from pathlib import Path
 
 TESTS = Path(__file__).parent
-TIERS = ("quick", "slow", "seeds")
+TIERS = ("quick", "slow", "seeds", "repeats")
 QUICK_SEEDS = 2
 KEPT_SEEDS = 8
 
@@ -115,7 +116,8 @@ def divide(items):
         slow = _is_late_seed(item, seeds[item.parent, item.name.partition("[")[0]]) or _is_slow(
             item
         )
-        tiers["seeds" if _is_surplus_seed(item) else "slow" if slow else "quick"].append(item)
+        tier = "seeds" if _is_surplus_seed(item) else "slow" if slow else "quick"
+        tiers["repeats" if item.get_closest_marker("repeats") else tier].append(item)
     return tiers
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.release.single_node import USER_PROGRAM
 from tests.support.cluster import PATIENCE_S
-from tests.support.released import each_release, extract, python
+from tests.support.released import each_release, extract, newest_release_in_ci, python
 from tests.support.upgrades import assert_same_state, make_leader, write_until_compacted
 from tocsin import ApiError, AsyncClient, Calendar, Cron, Job
 
@@ -20,7 +20,7 @@ async def stored_jobs(client):
     ]
 
 
-@each_release
+@newest_release_in_ci()
 @pytest.mark.parametrize("majority_released", [True, False], ids=["released", "current"])
 async def test_a_mixed_cluster_replicates_installs_snapshots_and_upgrades(
     mixed, released, majority_released

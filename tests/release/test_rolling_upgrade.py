@@ -5,7 +5,7 @@ import shutil
 
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
-from tests.support.released import V0_1, each_release, python
+from tests.support.released import V0_1, V0_3, newest_release_in_ci, python
 from tests.support.upgrades import (
     assert_release_refuses,
     assert_same_state,
@@ -17,7 +17,7 @@ from tocsin_node.core.command import SCHEMA
 from tocsin_node.security.provision import secure_in_place
 
 
-@each_release
+@newest_release_in_ci(also=[V0_1, V0_3])  # test_split.py upgrades 0.2.0 under load
 async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, release, released):
     config, nodes = mixed.scratch.config, mixed.scratch.node_ids
     config.write_text(config.read_text().replace("runs_per_job: 1000", "runs_per_job: 10000"))
@@ -52,7 +52,7 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         await assert_same_state(mixed, client)
 
 
-@each_release
+@newest_release_in_ci()
 async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, released, tmp_path):
     scratch, nodes = mixed.scratch, mixed.scratch.node_ids
 

@@ -12,12 +12,12 @@ import pytest
 import yaml
 
 from tests.support.cluster import PATIENCE_S, ProcessCluster
-from tests.support.released import RELEASES, extract
+from tests.support.released import RELEASES, V0_2, newest_release_in_ci
 from tocsin import AsyncClient, NotAllowed
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
-pytestmark = pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+each_secured_release = pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 ADDRESS = re.compile(r"127\.1\.\d+\.\d+:\d+")
 
 
@@ -83,6 +83,7 @@ async def assert_data_and_access(cluster):
             await revoked.get_job("billing/report")
 
 
+@each_secured_release
 async def test_the_folders_keep_their_members_access_rules_and_logs(cluster):
     scratch = cluster.scratch
     cluster.start()
@@ -113,6 +114,7 @@ def restore_n2(cluster, *flags):
     scratch.start_node("n2")
 
 
+@each_secured_release
 async def test_the_backup_restores_with_its_access_rules(cluster):
     scratch = cluster.scratch
     restore_n2(cluster)
@@ -123,11 +125,11 @@ async def test_the_backup_restores_with_its_access_rules(cluster):
     await assert_data_and_access(cluster)
 
 
-async def test_a_worker_of_the_release_waits_through_a_paused_restore(cluster, release, tmp_path):
+@newest_release_in_ci(RELEASES[1:], also=[V0_2])
+async def test_a_worker_of_the_release_waits_through_a_paused_restore(cluster, release, released):
     scratch = cluster.scratch
     restore_n2(cluster, "--paused")
-    (tmp_path / "source").mkdir()
-    scratch.environment["worker"] = extract(tmp_path / "source", release.commit) | {
+    scratch.environment["worker"] = released | {
         "TOCSIN_CREDENTIALS": str(scratch.folder / "billing-worker.cred")
     }
     scratch.start("worker", ["-m", "tocsin", "worker", "shell", "--queue", "billing"])

@@ -3,11 +3,9 @@
 import json
 from contextlib import suppress
 
-import pytest
-
 from tests.support.cluster import PATIENCE_S
 from tests.support.load import Load
-from tests.support.released import RELEASES, until_shards_use
+from tests.support.released import RELEASES, newest_release_in_ci, until_shards_use
 from tests.support.shard_processes import ShardedCluster
 from tests.support.upgrades import assert_release_refuses, until_ready
 from tocsin import ApiError
@@ -38,7 +36,7 @@ def assert_same_states(cluster):
     assert levels == ["ok"] * len(SHARDS) * len(cluster.scratch.node_ids), findings
 
 
-@pytest.mark.parametrize("release", RELEASES[2:], ids=str)
+@newest_release_in_ci(RELEASES[2:])
 async def test_shards_are_upgraded_under_load_and_moves_continue(mixed, release, released):
     scratch, cluster = mixed.scratch, ShardedCluster(mixed.scratch)
     config = scratch.config

@@ -34,12 +34,14 @@ def _traces(module, seeds, hash_seed):
 @pytest.mark.parametrize(
     ("module", "seeds"),
     [
-        ("scheduler_sim.simulation", [*range(10), 134, 283]),
+        ("scheduler_sim.simulation", [0, 1, 134, 283]),
         # In the last two, several runs wait for the same need.
-        ("product_sim.simulation", [*range(10), 134, 283]),
+        ("product_sim.simulation", [0, 1, 134, 283]),
         # In 6, workers with different queues hear of waiting runs at the same time.
         ("product_sim.sharded.seeds", [0, 1, 6, 10]),
         ("product_sim.long.simulation", [0, 1]),
+        pytest.param("scheduler_sim.simulation", range(2, 10), marks=pytest.mark.repeats),
+        pytest.param("product_sim.simulation", range(2, 10), marks=pytest.mark.repeats),
     ],
 )
 def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds(module, seeds):

@@ -55,6 +55,13 @@ RELEASES = (V0_1, V0_2, V0_3, V0_4)
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
 
+def newest_release_in_ci(releases=RELEASES, *, also=()):
+    """Like `each_release`, but leaves the older releases, except `also`, to `make chaos`."""
+    kept = releases[-1], *also
+    cases = [r if r in kept else pytest.param(r, marks=pytest.mark.repeats) for r in releases]
+    return pytest.mark.parametrize("release", cases, ids=str)
+
+
 def extract(folder: Path, commit: str) -> dict[str, str]:
     """Unpacks a commit's source and returns the environment variables that make Python import it.
 
