@@ -47,7 +47,7 @@ from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router
-from tocsin_node.service.services import Services
+from tocsin_node.service.services import Services, ShardSteps
 from tocsin_node.shards.archives import Archives
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedures
@@ -208,16 +208,18 @@ class Server:
 
     def register(self, server: grpc.aio.Server) -> None:
         """Adds this node's services to a server that uses `interceptor`."""
-        self._services = Services(self.group, self._queue)
+        steps = ShardSteps(
+            members=self.shards.lifecycle.members,
+            record_backup=self.shards.activity.backup,
+            sharing=self.shards.queues,
+            claim_queues=self.shards.queues.claim,
+            prepare_grant=self.shards.fences.prepare_grant,
+            spread=self.shards.copies.spread,
+        )
+        self._services = Services(self.group, self._queue, steps)
         self._services.cluster.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
         self._services.cluster.archive = self.group.archive
-        self._services.cluster.shards = self.shards.lifecycle.members
-        self._services.cluster.record_backup = self.shards.activity.backup
-        self._services.queues.sharing = self.shards.queues
-        self._services.jobs.writes.claim_queues = self.shards.queues.claim
-        self._services.access.prepare_grant = self.shards.fences.prepare_grant
-        self._services.access.spread = self._services.jobs.spread = self.shards.copies.spread
         self.admission = self._services.workers.admission
         if self.metrics is not None:
             self.metrics.export_while_leading(self.admission.metrics, every_s=1.0)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from functools import partial
 
+from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.group import RaftGroup
 from tocsin_node.service._pages import Slices
 from tocsin_node.service._tzdata import Tzdata
@@ -14,14 +18,28 @@ from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
 from tocsin_node.service.history.runs import ArchivedRuns
 from tocsin_node.service.jobs.service import JobService
+from tocsin_node.service.jobs.writes import ClaimQueues
+from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
-from tocsin_node.service.queues import QueueService
+from tocsin_node.service.queues import QueueService, Sharing
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs import RunService
 from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService
+
+
+@dataclass(frozen=True, kw_only=True)
+class ShardSteps:
+    """The steps of calls that involve other shards. `shards/` implements them, a layer above."""
+
+    members: ShardHooks
+    record_backup: Callable[[], AbstractAsyncContextManager[None]]
+    sharing: Sharing
+    claim_queues: ClaimQueues
+    prepare_grant: Callable[[Iterable[NamespacePolicy], float, bool], Awaitable[None]]
+    spread: Callable[[bool, float], Awaitable[None]]
 
 
 class Services:
@@ -31,7 +49,7 @@ class Services:
     state is loaded.
     """
 
-    def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
+    def __init__(self, group: RaftGroup, queue: CallQueue, shards: ShardSteps) -> None:
         replica, dispatcher = group.replica, group.dispatcher
         self.slices = slices = Slices(replica.clock)
         open_archive = partial(ArchivedRuns, replica, group.archive, slices)
@@ -78,6 +96,12 @@ class Services:
             folder=replica.config.node_data_dir(group.engine.node_id),
             worker_count=dispatcher.sessions.count,
         )
+        self.cluster.shards = shards.members
+        self.cluster.record_backup = shards.record_backup
+        self.queues.sharing = shards.sharing
+        self.jobs.writes.claim_queues = shards.claim_queues
+        self.access.prepare_grant = shards.prepare_grant
+        self.access.spread = self.jobs.spread = shards.spread
 
     def forget_scans(self) -> None:
         """Drops the cached summaries, which are outdated once a namespace has moved in or out."""
