@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from shlex import quote
+from shlex import join, quote
 
 import click
 
@@ -12,6 +12,7 @@ from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin_node.cli.certs import days_option
 from tocsin_node.security import provision
+from tocsin_node.shards.process.folders import shard_folders
 
 
 @click.command()
@@ -52,8 +53,12 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
         click.echo("\nStop the existing nodes, then move their data:")
         existing = checked_config(source)
         for node_id in hosts:
-            old, new = existing.node_data_dir(node_id), quote(str(folder / node_id / "data"))
-            click.echo(f"  mkdir {new} && mv {quote(str(old))} {new}")
+            old = [existing.node_data_dir(node_id)]
+            old += shard_folders(existing.data_dir, node_id).values()
+            if existing.archive_dir(node_id).exists():
+                old.append(existing.archive_dir(node_id))
+            new = quote(str(folder / node_id / "data"))
+            click.echo(f"  mkdir {new} && mv {join(map(str, old))} {new}")
     if remote := {node_id: host for node_id, host in hosts.items() if node_id not in local}:
         click.echo("\nCopy each folder to its host:")
     for node_id, host in remote.items():
