@@ -11,7 +11,7 @@ version: 1                  # file format version
 cluster_id: local           # nodes reject peers and data directories with a different id
 
 # 1, 3, 5 or 7 nodes. Three tolerate one failure, five tolerate two.
-# Do not add or remove nodes here once the cluster has data: see docs/operations/.
+# Do not add or remove nodes here once the cluster has data: see docs/operations/membership.md.
 #   raft: traffic between nodes
 #   api:  gRPC for clients and workers, which can connect to any node
 #   http: Prometheus metrics at /metrics (optional)
@@ -70,17 +70,18 @@ retry:
   factor: 2                 # multiplies the delay after each retry
   max: 1h                   # maximum delay
 
-# runs_per_job, run_retention and finished_runs limit history by evicting the oldest finished runs.
-# Requests that exceed any other limit are rejected.
+# runs_per_job, run_retention and finished_runs evict the oldest finished runs, and total_outputs
+# the oldest outputs. The other limits reject requests, but small teams may take a shared total to
+# 125%: see docs/operations/sharing.md.
 limits:
   payload: 256KiB           # per job
   result: 16KiB             # per run
   jobs: 1000000
   jobs_per_namespace: 1000000
   pending_runs: 1000000
-  runs_per_job: 20          # finished runs kept per job
+  runs_per_job: 20          # finished runs in memory per job; `tocsin cluster init` writes 1000
   run_retention: 30d        # how long finished runs are kept
-  finished_runs: 1000000    # finished runs kept in total
+  finished_runs: 1000000    # finished runs in memory in total; `tocsin cluster init` writes 250000
   fences: 100000            # resources whose highest fencing token is stored
   # total_outputs: 128MiB   # results and errors; the oldest are dropped (docs/operations/sizing.md)
   # total_payloads: 1GiB
