@@ -209,6 +209,20 @@ class Parameters:
         return self._resolved[name]
 
 
+def lacks_context(function: Callable[..., Any], *, raw: bool) -> bool:
+    """Whether a plain handler has no parameter for the context, or declares it as data."""
+    try:
+        signature = signature_of(function)
+    except (TypeError, ValueError):
+        return False  # It has no signature to check.
+    try:
+        first = next(iter(signature.bind_partial(*[None] * (2 if raw else 1)).arguments))
+    except TypeError:
+        return True
+    annotation = signature.parameters[first].annotation
+    return any(annotation in (kind, kind.__name__) for kind in _PARAM_TYPES)
+
+
 def misfit(error: TypeError) -> str:
     """Why a plain handler cannot take some arguments, with advice if it lacks the context."""
     if str(error).startswith(("multiple values", "too many positional")):

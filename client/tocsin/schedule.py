@@ -48,13 +48,13 @@ class DstFold(enum.StrEnum):
     BOTH = "BOTH"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Cron:
     """A cron expression in a time zone.
 
     Attributes:
         expr: 5 fields (minute, hour, day, month, weekday), or 6 with seconds first.
-        time_zone: An IANA time zone. The machine's own zone is never used.
+        time_zone: An IANA time zone, also accepted as `tz`. The machine's own zone is never used.
         dst_gap: What happens to a local time that a clock change skips.
         dst_fold: Which instant fires when a clock change repeats a local time.
         start_time: An aware datetime before which the schedule does not fire.
@@ -76,9 +76,25 @@ class Cron:
     start_time: datetime | None = None
     end_time: datetime | None = None
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "dst_gap", DstGap(self.dst_gap))
-        object.__setattr__(self, "dst_fold", DstFold(self.dst_fold))
+    def __init__(  # noqa: PLR0917
+        self,
+        expr: str,
+        time_zone: str = "UTC",
+        dst_gap: DstGap = DstGap.AUTO,
+        dst_fold: DstFold = DstFold.AUTO,
+        start_time: datetime | None = None,
+        end_time: datetime | None = None,
+        *,
+        tz: str | None = None,
+    ) -> None:
+        if tz is not None and time_zone != "UTC":
+            raise TypeError("give tz or time_zone, not both")
+        object.__setattr__(self, "expr", expr)
+        object.__setattr__(self, "time_zone", time_zone if tz is None else tz)
+        object.__setattr__(self, "start_time", start_time)
+        object.__setattr__(self, "end_time", end_time)
+        object.__setattr__(self, "dst_gap", DstGap(dst_gap))
+        object.__setattr__(self, "dst_fold", DstFold(dst_fold))
         _freeze_bounds(self)
 
     @classmethod

@@ -208,8 +208,8 @@ def test_apply_job_takes_a_declared_function(client):
     ).job
     assert (job.name, job.handler) == ("default/x", "shop.send")
     assert job.payload == b'{"day": "2027-01-02"}'
-    with pytest.raises(TypeError, match="use retry_policy="):
-        client.apply_job(handler=send, max_attempts=2)
+    job = client.apply_job(handler=send, args={"day": day}, max_attempts=2).job
+    assert job.retry_policy.max_attempts == 2
 
 
 def test_apply_job_explains_a_handler_without_a_context(client):

@@ -6,7 +6,7 @@ from tests.apps.test_deploys import declaring
 from tests.apps.test_job_sync import client, cluster  # noqa: F401
 from tocsin import InvalidArgument
 from tocsin.v1 import job_pb2
-from tocsin_node.web.api import _parse
+from tocsin_node.web.request_json import parse
 
 # ruff: noqa: F811
 
@@ -59,9 +59,9 @@ def test_a_rename_warns_that_keys_stay_with_the_old_job(client, job):
 
 @pytest.mark.parametrize(
     ("field", "value", "message"),
-    [("key", 7, "expected a string"), ("args", {"venue": 3}, "encode the object as JSON text")],
+    [("key", 7, "expected a string"), ("args", [3], "expected a string")],
 )
 def test_http_names_the_field_that_must_be_text(field, value, message):
     with pytest.raises(InvalidArgument, match=message) as raised:
-        _parse({field: value}, job_pb2.TriggerJobLaterRequest.DESCRIPTOR)
+        parse({field: value}, job_pb2.TriggerJobLaterRequest.DESCRIPTOR)
     assert raised.value.field == field

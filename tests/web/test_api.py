@@ -89,7 +89,7 @@ async def test_bad_input_is_named_and_stores_nothing(site):
         ({"job": job | {"retryPolicy": ""}}, "job.retryPolicy"),
         ({"job": job | {"retryPolicy": []}}, "job.retryPolicy"),
         ({"job": job | {"shedules": []}}, "shedules"),
-        ({"job": job | {"schedules": [{"every": "5m"}]}}, "Duration"),
+        ({"job": job | {"schedules": [{"every": "5"}]}}, "not a duration"),
         ({"job": job | {"schedules": [{"cron": "x"}]}}, "BAD_CRON"),
     ):
         response = await site.http(CREATE, body)

@@ -82,7 +82,7 @@ def read(
     for key in sorted(keys.keys() & _REPLACEMENTS.keys()):
         del keys[key]
         faults.append(Fault(key, f"not an option; {_REPLACEMENTS[key]}"))
-    objects = _take_schedules(keys)
+    objects = take_schedules(keys)
     if keys.pop("schedule", None) is not None:
         faults.append(
             Fault("schedule", "expected Cron, Every or At; for text, use cron, every or at")
@@ -98,7 +98,7 @@ def read(
         raise ValueError(f"{where}: {'; '.join(map(str, faults))}")
     job = replace(job, payload=payload, schedules=(*job.schedules, *objects), params=params)
     if namespace:
-        job = _in_namespace(job, namespace)
+        job = in_namespace(job, namespace)
     try:
         check_params(job)
     except ValueError as error:
@@ -132,7 +132,9 @@ def _names_in(code: CodeType) -> set[str]:
     return set(code.co_names).union(*map(_names_in, inner))
 
 
-def _in_namespace(job: Job, namespace: str) -> Job:
+def in_namespace(job: Job, namespace: str) -> Job:
+    """Puts a bare job name, and the bare names in `after`, in a namespace."""
+
     def full(name: str) -> str:
         return name if "/" in name else f"{namespace}/{name}"
 
@@ -151,7 +153,7 @@ def duration(key: str, value: object) -> timedelta:
         raise ValueError(f"{key}: {error}") from None
 
 
-def _take_schedules(keys: dict[str, Any]) -> list[Schedule]:
+def take_schedules(keys: dict[str, Any]) -> list[Schedule]:
     """Removes and returns the schedules that are given as objects instead of text."""
     objects: list[Schedule] = []
     for key in ("cron", "every", "at", "schedule", "schedules"):
@@ -209,10 +211,11 @@ def _node(value: Any, line: int) -> Node:
         return Node({str(key): _node(item, line) for key, item in value.items()}, line)
     if isinstance(value, list | tuple):
         return Node([_node(item, line) for item in value], line)
-    return Node(_text(value), line, plain=value is None)
+    return Node(text_of(value), line, plain=value is None)
 
 
-def _text(value: Any) -> str:
+def text_of(value: Any) -> str:
+    """A single Python value as the text of a job file."""
     if value is None:
         return ""
     if is_declared(value):

@@ -55,7 +55,7 @@ FILE_KEYS = {
     "kubernetes": ("mapping", "A pod template, run by `tocsin worker kubernetes`."),
     "payload_base64": ("text", "A binary payload for `handler`, in Base64."),
 }
-_KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
+KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
 _SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
 _SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.
@@ -318,7 +318,11 @@ def _located(faults: Sequence[Fault], node: Node, where: str) -> Iterator[Fault]
 
 
 def job_from(
-    parsed: Parsed, folder: str = "", default_cwd: str = "", default_zone: str | None = None
+    parsed: Parsed,
+    folder: str = "",
+    default_cwd: str = "",
+    default_zone: str | None = None,
+    fields: Sequence[Field] = FIELDS,
 ) -> Job | None:
     """Builds the job, or adds to `parsed.faults`."""
     node, faults = parsed.node, parsed.faults
@@ -327,7 +331,7 @@ def job_from(
         faults.append(Fault("", f"got {shown(tree)}, expected the keys of a job"))
         return None
     reader = _Reader(faults, parsed.warnings)
-    tree = known_keys(tree, _KEYS, "", faults, GUESSES)
+    tree = known_keys(tree, KEYS, "", faults, GUESSES)
     name = tree.pop("job", None)
     if not isinstance(name, str):
         reader.fault("job", f"got {shown(name)}, expected the name of a job")
@@ -342,7 +346,7 @@ def job_from(
         values["payload_base64"] = tree.pop("payload_base64")
     schedules = tree.get("schedules")
     declared = tree.pop("params") if tree.get("params") is not None else None
-    options = reader.options(tree, FIELDS, "")
+    options = reader.options(tree, fields, "")
     if declared is not None and (declared := _json_of(node, "params", reader)) is not None:
         options["params"] = job_params.read(declared, faults)
     cwd = options["cwd"] or default_cwd
@@ -359,8 +363,18 @@ def job_from(
         made = build_job(name, options, default_zone)
         return replace(made, schedules=(*made.schedules, *each))
     except (ValueError, TypeError) as error:
-        faults.append(Fault("", _with_keys(error)))
+        faults.append(Fault("", with_keys(error)))
         return None
+
+
+def options_from(parsed: Parsed, fields: Sequence[Field]) -> dict[str, Any]:
+    """Parses a mapping of some of `fields`, which need not make a job. Raises BadDocuments."""
+    tree = parsed.node.tree()
+    assert isinstance(tree, dict), "the caller passes a mapping"
+    options = _Reader(parsed.faults, parsed.warnings).options(tree, fields, "")
+    if parsed.faults:
+        raise BadDocuments(parsed.faults)
+    return options
 
 
 def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[Any]:
@@ -384,7 +398,7 @@ def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[An
         try:
             made.extend(schedules_of(options, default_zone))
         except ValueError as error:
-            reader.fault(path, _with_keys(error))
+            reader.fault(path, with_keys(error))
     return made
 
 
@@ -452,7 +466,7 @@ class _Reader:
             if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
                 self.warn(join(path, key), NO_VALUE)
         for warning in interval_warnings(options):
-            self.warn(join(path, "every"), _with_keys(warning))
+            self.warn(join(path, "every"), with_keys(warning))
         return options
 
 
@@ -554,7 +568,7 @@ def _check_text(node: Node, path: str, reader: _Reader) -> None:
             reader.warn(path, f"{text} is read as the number {number}; {fix}")
 
 
-def _with_keys(error: Exception | str) -> str:
+def with_keys(error: Exception | str) -> str:
     """An error message with command-line flags replaced by job file keys."""
     message = str(error)
     for field in FIELDS:

@@ -39,9 +39,24 @@ def parse_instant(text: str, zone: tzinfo | None = None) -> datetime:
     return found if found.tzinfo else found.replace(tzinfo=named or zone)
 
 
+def parse_bound(text: str) -> datetime:
+    """One end of a time range, in UTC unless it names a zone. The day may be a word."""
+    return parse_instant(_with_date(text), UTC)
+
+
+def _with_date(text: str) -> str:
+    """Replaces a leading `yesterday` or `today` with that date, in the text's zone or UTC."""
+    word, _, rest = text.strip().partition(" ")
+    days_ago = {"today": 0, "yesterday": 1}.get(word.lower())
+    if days_ago is None:
+        return text
+    today = datetime.now(split_zone(text)[1] or UTC).date()
+    return f"{today - timedelta(days=days_ago)} {rest}".rstrip()
+
+
 def parse_end_of_day(text: str) -> datetime:
     """The last millisecond of a date, in UTC unless a zone name follows it."""
-    rest, zone = split_zone(text)
+    rest, zone = split_zone(_with_date(text))
     try:
         day = date.fromisoformat(iso_date(rest))
         end = datetime.combine(day + timedelta(days=1), time(), zone or UTC).astimezone(UTC)

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from tocsin._specs.errors import SpecError
 from tocsin._specs.relative_times import parse_time, resolve_time
-from tocsin._specs.times import parse_duration, parse_end_of_day, parse_instant, shown_instant
+from tocsin._specs.times import (
+    parse_bound,
+    parse_duration,
+    parse_end_of_day,
+    parse_instant,
+    shown_instant,
+)
 from tocsin.types import Job, Queue
 
 if TYPE_CHECKING:
@@ -46,8 +52,8 @@ class _LastTime(Parsed):
 DURATION = Parsed("duration", parse_duration)
 END_OF_DAY = Parsed("date", parse_end_of_day)
 INSTANT = Parsed("time", parse_instant)
-BOUND = Parsed("time", lambda text: parse_instant(text, UTC))  # one end of a time range
-LAST_TIME = _LastTime("time", lambda text: parse_instant(text, UTC))
+BOUND = Parsed("time", parse_bound)  # one end of a time range
+LAST_TIME = _LastTime("time", parse_bound)
 ENDS_WITH_DATE = "tocsin.ends_with_date"  # a key of `Context.meta`
 
 

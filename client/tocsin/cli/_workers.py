@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from tocsin.errors import ApiError
@@ -14,6 +17,8 @@ from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 if TYPE_CHECKING:
     from tocsin.client import Client
     from tocsin.types import Job, Run
+
+CHECKED_MAX = 20  # pairs of a queue and a handler; each costs a call
 
 # The command and default queue of each built-in worker, by handler.
 _BUILT_IN = {
@@ -43,3 +48,13 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
         command += options if job.queue == queue else f"{options} --queue {job.queue}"
         missing += f"; start one: {command}"
     return missing
+
+
+def missing_workers(client: Client, jobs: Iterable[Job]) -> list[str]:
+    """The message of `missing_worker` for each distinct queue and handler of some definitions."""
+    samples = {(job.queue or "default", job.handler): job for job in jobs}
+    found = (
+        missing_worker(client, replace(job, queue=queue))
+        for (queue, _), job in islice(samples.items(), CHECKED_MAX)
+    )
+    return list(filter(None, found))

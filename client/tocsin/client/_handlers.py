@@ -10,25 +10,18 @@ import contextlib
 import dataclasses
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
-from typing import Any, NamedTuple, TypedDict, cast
+from typing import Any, NamedTuple
 
 from tocsin import _values
 from tocsin._signature import Parameters, misfit, signature_of
-from tocsin.calendar import OnExcluded
+from tocsin.client._job_keys import to_attributes
 from tocsin.errors import NotAHandler
 from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After, Job, MisfirePolicy, Need, Notify, OverlapPolicy, RetryPolicy
+from tocsin.types import Job, OverlapPolicy
 
 DEFAULT_QUEUE = "default"
-
-_FILE_WORDS = {
-    "cron": "schedule=Cron(...)",
-    "every": "schedule=Every(...)",
-    "tz": "schedule=Cron(..., time_zone=...)",
-    "max_attempts": "retry_policy=RetryPolicy(max_attempts=...)",
-}
+_BUILT_IN_WORK = {"command", "url", "http", "kubernetes"}
 
 
 class _Declared(NamedTuple):
@@ -37,51 +30,6 @@ class _Declared(NamedTuple):
 
 
 _declared: weakref.WeakKeyDictionary[Any, dict[str, _Declared]] = weakref.WeakKeyDictionary()
-
-
-class JobFields(TypedDict, total=False):
-    """The other `Job` fields that `apply_job` accepts with `handler=`."""
-
-    schedules: Sequence[Schedule]
-    after: Sequence[After | str]
-    needs: Sequence[Need | str]
-    needs_timeout: timedelta | None
-    queue: str
-    payload: bytes
-    content_type: str
-    retry_policy: RetryPolicy | None
-    attempt_timeout: timedelta | None
-    lease_duration: timedelta | None
-    priority: int | None
-    overlap_policy: OverlapPolicy
-    misfire_policy: MisfirePolicy
-    misfire_grace: timedelta | None
-    catchup_limit: int
-    labels: Mapping[str, str]
-    jitter: timedelta | None
-    must_succeed_within: timedelta | None
-    max_runs: int
-    keep_runs: int
-    uncounted_drains: int
-    finish_within: timedelta | None
-    pause_after_failures: int
-    start_paused: bool
-    params: Sequence[Param]
-    parts: int | Sequence[str]
-    each_host: bool | Mapping[str, str]
-    max_parallel: int
-    tolerate: int
-    stop_on_failure: bool
-    host_wait: timedelta | None
-    start_deadline: timedelta | None
-    max_concurrent_runs: int
-    concurrency_key: str
-    max_concurrent_per_key: int
-    exclusions: Sequence[str]
-    on_excluded: OnExcluded
-    notify: Notify | None
-    description: str
-    etag: int
 
 
 def declare(
@@ -97,7 +45,7 @@ def job_of(
     handler: Callable[..., Any] | str | None,
     schedule: Schedule | Sequence[Schedule],
     args: Mapping[str, Any] | None,
-    fields: JobFields,
+    fields: Mapping[str, Any],
 ) -> Job:
     """The job that the arguments of `apply_job` describe.
 
@@ -105,7 +53,7 @@ def job_of(
         NotAHandler: no worker has declared the function, or several have, under different names;
             or its worker serves several queues, and the job names none.
         TypeError: arguments that do not belong together, or `args` do not fit the function.
-        ValueError: `args` are not JSON.
+        ValueError: `args` are not JSON, or a job file's key has an invalid value.
     """
     if isinstance(job, Job):
         if handler is not None or schedule != () or args is not None or fields:
@@ -113,19 +61,24 @@ def job_of(
                 "a Job cannot be combined with other fields: pass a Job, or a name and handler=..."
             )
         return job
-    if handler is None:
-        raise TypeError("apply_job takes a Job, or handler=... with a function or a name")
     if "name" in fields:
         if job is not None:
             raise TypeError(f"the job has two names: {job!r} and {dict(fields)['name']!r}")
         others: dict[str, Any] = dict(fields)
-        job, fields = str(others.pop("name")), cast("JobFields", others)
-    for key in fields.keys() & _FILE_WORDS.keys():
+        job, fields = str(others.pop("name")), others
+    if handler is None and (job is None or not fields.keys() & _BUILT_IN_WORK):
         raise TypeError(
-            f"{key} is a key of job files and @worker.job; here, use {_FILE_WORDS[key]}"
+            "apply_job takes a Job, or handler=... with a function or a name, "
+            "or a name with command=... or url=..."
         )
+    if handler is None and args is not None:
+        raise TypeError("args needs a handler")
+    fields = to_attributes(fields, _name_of(handler)[0] if callable(handler) else handler)
+    built_in: str = fields.pop("handler", "")
+    if handler is None:
+        handler = built_in
     if "schedules" in fields and schedule != ():
-        raise TypeError("give schedule or schedules, not both")
+        raise TypeError("give schedule, or keys such as cron and schedules, not both")
     if args is not None and "payload" in fields:
         raise TypeError("args and payload are mutually exclusive")
     if isinstance(handler, str):
@@ -145,7 +98,7 @@ def job_of(
     schedules = (schedule,) if isinstance(schedule, Cron | Every | At | str) else tuple(schedule)
     if args is not None:
         fields = {**fields, "payload": _json(args, handler)}
-    complete: JobFields = {**fields, "schedules": schedules}
+    complete: dict[str, Any] = {**fields, "schedules": schedules}
     return Job(name=job or name, handler=name, **complete)
 
 

@@ -19,7 +19,8 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
-from tocsin.client._handlers import JobFields, job_of, with_overlap_for_needs
+from tocsin.client._handlers import job_of, with_overlap_for_needs
+from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
@@ -92,39 +93,37 @@ class JobCalls(RunCalls):
         validate_only: bool = False,
         related: Sequence[Job] = (),
         keep_paused_times: bool = False,
-        **fields: Unpack[JobFields],
+        **fields: Unpack[JobKeys],
     ) -> Applied:
         """Creates a job or replaces its whole definition. An identical definition changes nothing.
 
-        Pass either a `Job`, or a handler and other fields.
+        Pass a name and the keys of a job file, or a `Job`.
 
         Args:
             job: A `Job`, or the job's name. Default: the handler's name.
             handler: A handler's name, or a function that a `Worker` in this program has registered.
                 A function also supplies the default queue.
-            schedule: One schedule or several. Without one, the job runs only on demand.
+            schedule: `Cron`, `Every` or `At` values, instead of the keys `cron`, `every` and `at`.
+                A job without a schedule runs only on demand.
             args: The handler's keyword arguments, which are stored as the JSON payload.
             related: Up to 32 jobs that you are about to store. They affect only `Job.warnings`.
             keep_paused_times: If the job is paused, leave the times that have come due to its
                 resume, instead of skipping them. The schedules must then stay the same.
-            fields: Other fields of `Job`, such as `queue` or `retry_policy`.
+            fields: The keys of a job file, such as `cron`, `tz`, `command` or `max_attempts`.
+                Values are literal, so `@FILE` opens nothing. The attributes of `Job` work too.
 
         Raises:
             NotAHandler: No worker has registered the function, or its name or queue is ambiguous.
-            TypeError: `args` do not match the function, or the arguments conflict.
-            ValueError: `args` cannot be encoded as JSON.
+            TypeError: `args` do not match the function, a key is unknown, or arguments conflict.
+            ValueError: The value of a key is invalid, or `args` cannot be encoded as JSON.
             NotFound: A job in `after` or a calendar in `exclusions` does not exist.
             Conflict: `etag` is not 0 and the job has changed.
 
         Example:
-            >>> daily = Cron("0 7 * * *", "America/New_York")
-            >>> client.apply_job(
-            ...     "ny", handler=report, schedule=daily, args={"region": "ny"}
-            ... ).created
+            >>> daily = {"cron": "0 7 * * *", "tz": "America/New_York"}
+            >>> client.apply_job("ny", handler=report, args={"region": "ny"}, **daily).created
             True
-            >>> client.apply_job(
-            ...     "ny", handler=report, schedule=daily, args={"region": "ny"}
-            ... ).changed
+            >>> client.apply_job("ny", handler=report, args={"region": "ny"}, **daily).changed
             False
         """
         wanted = job_of(job, handler, schedule, args, fields)
@@ -138,6 +137,8 @@ class JobCalls(RunCalls):
         )
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
+        if wanted is not job:
+            response.job.warnings.extend(wanted.warnings)
         return _convert.from_update(response)
 
     async def update_job(
@@ -150,7 +151,7 @@ class JobCalls(RunCalls):
         args: Mapping[str, Any] | None = None,
         validate_only: bool = False,
         keep_paused_times: bool = False,
-        **fields: Unpack[JobFields],
+        **fields: Unpack[UpdateKeys],
     ) -> Applied:
         """Changes only the given fields of a job. Concurrent changes to other fields are kept.
 
@@ -159,25 +160,27 @@ class JobCalls(RunCalls):
             cron: Replaces the expression of the job's only cron schedule, and keeps its time zone.
             args: Replaces the payload with these keyword arguments.
             keep_paused_times: As for `apply_job`.
-            fields: Other fields of `Job`.
+            fields: Attributes of `Job`, which are replaced whole, or other options of `tocsin job
+                update`, such as `tz` or `max_attempts`. None unsets such an option.
 
         Raises:
             NotFound: The job does not exist.
             Conflict: `etag` is given and the job has changed, or it changed during every try.
             TypeError: A field cannot be set, or the arguments conflict.
-            ValueError: `cron` is given, and the job does not have exactly one cron schedule.
+            ValueError: A value is invalid, or `cron` is given and the job does not have exactly one
+                cron schedule.
 
         Example:
             >>> client.update_job("report", priority=9).differences
             {'priority': (5, 9)}
         """
-        if unknown := fields.keys() - JobFields.__annotations__.keys():
-            raise TypeError(f"update_job cannot set {', '.join(sorted(unknown))}")
+        own = {key: value for key, value in fields.items() if key in JobFields.__annotations__}
+        edit = to_edit({key: value for key, value in fields.items() if key not in own})
         if cron is not None and schedule is not None:
             raise TypeError("cron and schedule are mutually exclusive")
-        given = job_of(name, handler or "", schedule or (), args, fields)
+        given = job_of(name, handler or "", schedule or (), args, own)
         others = {"handler": handler, "schedules": schedule, "payload": args}
-        keys = [*fields, *(key for key, value in others.items() if value is not None)]
+        keys = [*own, *(key for key, value in others.items() if value is not None)]
         changes = {key: getattr(given, key) for key in keys if key != "etag"}
         for key, dependent in (
             ("exclusions", "on_excluded"),
@@ -193,14 +196,16 @@ class JobCalls(RunCalls):
             wanted = dataclasses.replace(old, etag=given.etag or old.etag, **changes)
             if "overlap_policy" not in changes:
                 wanted = with_overlap_for_needs(wanted)
+            edited = edit(wanted)
             try:
                 applied = await self.apply_job(
-                    wanted, validate_only=validate_only, keep_paused_times=keep_paused_times
+                    edited, validate_only=validate_only, keep_paused_times=keep_paused_times
                 )
                 break
             except Conflict as error:
                 if error.reason != "ETAG_MISMATCH" or given.etag or not tries_left:
                     raise
+        changes |= {k: v for k, v in vars(edited).items() if v != getattr(wanted, k)}
         pairs = {key: (getattr(old, key), getattr(applied.job, key)) for key in changes}
         differences = {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
         return dataclasses.replace(applied, differences=differences)

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
 
 from tocsin._platform.clock import boottime
+from tocsin._signature import lacks_context
 from tocsin._transport.channel import Router, quiet_poller, resolve
 from tocsin._transport.green_threads import require_real_threads
 from tocsin._transport.retry import new_request_id
@@ -277,6 +278,9 @@ class Worker(Application):
         if executor not in ("thread", "process"):
             raise ValueError(f"executor is {executor!r}: it must be 'thread' or 'process'")
         _check_types(retry, timeout=timeout or timedelta(), grace=grace)
+        if lacks_context(function, raw=raw):
+            fix = "give it the parameters ctx and payload" if raw else "add ctx, or use @worker.job"
+            log.warning("handler %r gets the context as its first argument: %s", name, fix)
         self._handlers[name] = Handler(
             name=name,
             function=function,

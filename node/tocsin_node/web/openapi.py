@@ -18,6 +18,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescri
 from google.protobuf.message_factory import GetMessageClass
 
 import tocsin.v1
+from tocsin._specs.job_documents import FILE_KEYS, with_keys
+from tocsin._specs.job_fields import FIELDS
 from tocsin_node.web import events, logs
 
 REQUEST_ID_HEADER = "Tocsin-Request-Id"
@@ -91,12 +93,13 @@ def document() -> Json:
             "title": "Tocsin",
             "version": importlib.metadata.version("tocsin"),
             "description": "The gRPC API in proto JSON. A missing `requestId` is generated, and "
-            f"returned in the header `{REQUEST_ID_HEADER}`.",
+            f"returned in the header `{REQUEST_ID_HEADER}`. In a request, a `JobFile` can take "
+            "the place of a `Job`.",
         },
         "security": [{"token": []}],
         "paths": paths | {logs.PATH: {"get": _read_log()}},
         "components": {
-            "schemas": schemas,
+            "schemas": schemas | {"JobFile": _job_file()},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
@@ -118,6 +121,19 @@ def _operation(method: MethodDescriptor, schemas: Json) -> Json:
         **({"security": []} if method.name == "SignIn" else {}),
         "requestBody": {"required": True, "content": request},
         "responses": {"200": success, "default": _FAILURE},
+    }
+
+
+def _job_file() -> Json:
+    """Requests do not refer to it, because a union would change the types of generated clients."""
+    texts = {key: text for key, (_, text) in FILE_KEYS.items()}
+    texts |= {field.key: with_keys(field.help) for field in FIELDS}
+    texts |= {"payload": "The handler's input, as text.", "at": "Run once, at this time."}
+    return {
+        "type": "object",
+        "description": "A job with the keys of a job file.",
+        "required": ["job"],
+        "properties": {key: {"description": text} for key, text in texts.items()},
     }
 
 

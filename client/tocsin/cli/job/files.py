@@ -52,6 +52,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
+from tocsin.cli._workers import missing_workers
 from tocsin.cli.job import _prune
 from tocsin.cli.job.changes import as_of_option, jobs_as_of
 from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError
@@ -161,13 +162,14 @@ def apply(
             pruned, verbs = _prune.remove_all(client, obsolete, dry_run=dry_run)
         if dry_run or not tried_only:
             pairs = zip(documents, results, strict=True)
-            note_schedules(client, (document.job for document, result in pairs if result.changed))
+            changed = [document.job for document, result in pairs if result.changed]
+            note_schedules(client, changed)
             accepted = {result.name for result in results if result.ok}
             edits = [each for each in edits if each.job.name in accepted]
             resumed = _prune.resume(client, _prune.returning(client, edits), dry_run=dry_run)
             verbs |= dict.fromkeys(resumed, "resume")
             _stranded.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
-            for warning in replaced:
+            for warning in replaced + missing_workers(client, changed):
                 _output.note(warning)
     refused = [
         (document, result)

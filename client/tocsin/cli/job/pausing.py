@@ -100,6 +100,9 @@ def _change_each(
     changed: list[Job] = []
     try:
         for name in names:
+            if name.endswith("/"):
+                command = f"tocsin namespace {click.get_current_context().command.name} {name[:-1]}"
+                raise click.UsageError(f"{name} is a namespace; use: {command}")
             job, notes = change(name)
             changed.append(job)
             if not as_list:

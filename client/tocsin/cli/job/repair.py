@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import click
@@ -12,6 +13,7 @@ import click
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
+from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.cli.job.backfill import note_blocked, note_midnight
 from tocsin.types import JobRepair, Repair
@@ -19,6 +21,7 @@ from tocsin.types import JobRepair, Repair
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+JOBS_MAX = 100  # in one repair
 WATCH_EVERY_S = 1.0
 STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
 EXIT_INCOMPLETE = 10  # as for an awaited run that failed
@@ -57,6 +60,7 @@ def repair(
 
     It covers the job, the jobs below it, and the times that those need. Runs use the current
     definitions, upstream first. Other successes, excluded times and unknown results are left alone.
+    NAMESPACE/ selects all its scheduled jobs, up to 100.
 
     The command reports until nothing more can run, and exits with 10 unless every time has then
     succeeded. The repair continues in the cluster if you interrupt it, and is safe to repeat.
@@ -65,45 +69,62 @@ def repair(
     Examples:
       tocsin job repair data/report --from 2026-11-01 --through 2026-11-07 --dry-run
       tocsin job repair data/report --from 2026-11-01
+      tocsin job repair data/ --from yesterday
     """
     if from_time is None:
         raise click.UsageError("give --from, the first time to repair")
     if to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:
-        found = client.repair(name, from_time, to_time, validate_only=True)
+        first, *others = _selected(client, name)
+        found = client.repair(first, from_time, to_time, other_jobs=others, validate_only=True)
         note_midnight(to_time, found.to_time)
         steps = [_step(each) for each in found.jobs if _counts(each, _TO_RUN) and not each.left_out]
         _plan.review(steps, yes=yes or dry_run, warnings=found.notes)
         noted = found.notes if steps else ()
         if dry_run:
-            words = _planned(found) if steps else _outcome(found, 0)
+            words = _planned(found) if steps else _outcome(found, 0, name)
             _show(settings, found, words, noted)
             return
         if steps:
-            found = client.repair(name, from_time, found.to_time)
+            found = client.repair(first, from_time, found.to_time, other_jobs=others)
         run_count = found.run_count
         if run_count and no_wait:
             _show(settings, found, f"started to run {_times(run_count)}", noted)
             return
         if not no_wait:
             try:
-                found = _follow(client, found)
+                found = _follow(client, found, others)
             except KeyboardInterrupt:
                 cancel = f"tocsin job backfill {found.job} --cancel"
                 _output.note(f"the repair continues in the cluster; to stop it, run: {cancel}")
                 raise
-    _show(settings, found, _outcome(found, run_count), noted)
+    _show(settings, found, _outcome(found, run_count, name), noted)
     if not found.complete and not (no_wait and found.in_progress):
         click.get_current_context().exit(EXIT_INCOMPLETE)
 
 
-def _follow(client: Client, found: Repair) -> Repair:
+def _selected(client: Client, name: str) -> list[str]:
+    """The named job, or the scheduled jobs of `NAMESPACE/`."""
+    if name == "/" or not name.endswith("/"):
+        return [name]
+    check_namespace(client, name[:-1])
+    scheduled = (job.name for job in client.list_jobs(name[:-1]) if job.schedules)
+    names = list(islice(scheduled, JOBS_MAX + 1))
+    if not 0 < len(names) <= JOBS_MAX:
+        count = f"more than {JOBS_MAX}" if names else "no"
+        raise click.UsageError(f"{name} has {count} scheduled jobs; name one job")
+    return names
+
+
+def _follow(client: Client, found: Repair, others: Sequence[str]) -> Repair:
     """Prints each change of the progress, and returns the survey once nothing more can run."""
     before, idle_count, causes = "", 0, dict[str, list[str]]()
     while found.in_progress:
         time.sleep(WATCH_EVERY_S)
-        found = client.repair(found.job, found.from_time, found.to_time, validate_only=True)
+        found = client.repair(
+            found.job, found.from_time, found.to_time, other_jobs=others, validate_only=True
+        )
         if (words := _progress(found)) != before and found.in_progress:
             _output.note(words)
         before, idle_count = words, idle_count + 1 if words == before else 0
@@ -141,12 +162,13 @@ def _progress(found: Repair) -> str:
     return words
 
 
-def _outcome(found: Repair, run_count: int) -> str:
+def _outcome(found: Repair, run_count: int, name: str) -> str:
+    subject = name if name.endswith("/") else found.job
     period = f"{shown_instant(found.from_time)} to {shown_instant(found.to_time)}"
     head = "nothing to run"
     if run_count:  # After a failure, some of the planned times may never have started.
         head = f"ran {_times(run_count)}" if found.complete else "incomplete"
-    lines = [f"{found.job}, {period}: {head}; {_progress(found)}"]
+    lines = [f"{subject}, {period}: {head}; {_progress(found)}"]
     for job in found.jobs:
         if counts := _counts(job, _TO_RUN | _LEFT):
             lines += [f"{job.job}: {counts}", *_problems(job)]

@@ -10,6 +10,7 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from tocsin._specs import job_merging as merging
+from tocsin._specs.payload import check_built_in
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
@@ -35,6 +36,7 @@ from tocsin_node.schedule import BadSchedule
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
 _RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
+_PAYLOAD_BYTES_MAX = 16 * 1024  # largest payload that is parsed, on the event loop
 _NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
 _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 
@@ -83,6 +85,7 @@ class Review:
         stored = self.state.job(name)
         before = None if stored is None else stored.template
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
+        found += _of_payload(written)
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_waiting_runs(name, spec)
         if spec.notify is not None and self.knows_stored:
@@ -292,3 +295,13 @@ def _repeats(spec: JobSpec) -> bool:
 
 def _needs_every_time(spec: JobSpec, upstream: str) -> bool:
     return any(need.job == upstream and not need.only_last for need in spec.needs)
+
+
+def _of_payload(job: job_pb2.Job) -> Iterator[str]:
+    """Only a warning, because a user's own worker may offer a handler of the same name."""
+    if job.handler in ("http", "shell") and len(job.payload) <= _PAYLOAD_BYTES_MAX:
+        try:
+            check_built_in(job.handler, job.payload)
+        except ValueError as error:
+            problem = error.__cause__ or error
+            yield f"`tocsin worker {job.handler}` cannot run this payload: {problem}"

@@ -1,0 +1,156 @@
+"""Parses the body of an HTTP API call: proto JSON, in which a job may have a job file's keys."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from google.protobuf import json_format
+from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
+from google.protobuf.message_factory import GetMessageClass
+
+from tocsin import _convert
+from tocsin._convert.common import wire_duration
+from tocsin._input.tree import join, shown
+from tocsin._specs import job_data
+from tocsin._specs.job_code import in_namespace
+from tocsin._specs.job_documents import KEYS, BadDocuments, full_name
+from tocsin.errors import InvalidArgument
+from tocsin.params import text_of
+from tocsin.schedule import duration
+from tocsin.v1 import job_pb2
+from tocsin_node.web import openapi
+
+ERROR_LENGTH_MAX = 600
+VIOLATIONS_MAX = 16
+FILE_JOBS_MAX = 1_000
+
+_JOB = job_pb2.Job.DESCRIPTOR
+_FILE_KEYS = KEYS - _JOB.fields_by_name.keys()
+_SECONDS = re.compile(r"[^a-z]*s|[\d.]+e[-+]?\d+s")  # left to protobuf
+
+
+def has_file_jobs(document: dict[str, Any], kind: Descriptor) -> bool:
+    """Whether `translate_jobs` has work to do, which can take a second or more."""
+    return bool(_file_jobs(_nested(document, kind), kind))
+
+
+def translate_jobs(document: dict[str, Any], kind: Descriptor) -> tuple[dict[str, Any], list[str]]:
+    """Rewrites the jobs that have a job file's keys as proto JSON. Also returns their warnings."""
+    document, warnings = _nested(document, kind), list[str]()
+    found = _file_jobs(document, kind)
+    if len(found) > FILE_JOBS_MAX:
+        raise _invalid("jobs", f"got {len(found)} jobs, expected at most {FILE_JOBS_MAX}")
+    for path, keys in found.items():
+        try:
+            job = job_data.read(keys)
+            job = in_namespace(job, full_name(job.name).partition("/")[0])
+            message = json_format.MessageToDict(_convert.to_job(job))
+        except BadDocuments as error:
+            raise _refusal(error, path) from None
+        except (json_format.Error, ValueError, OverflowError) as error:  # beyond protobuf's ranges
+            raise _invalid(path, str(error)) from None
+        keys.clear()
+        keys.update(message)
+        warnings += job.warnings
+    return document, warnings
+
+
+def _nested(document: dict[str, Any], kind: Descriptor) -> dict[str, Any]:
+    """Moves a job's keys from beside the request's fields into its field `job`."""
+    job = kind.fields_by_name.get("job")
+    if job is None or job.message_type is not _JOB or not isinstance(document.get("job"), str):
+        return document
+    own = {name for field in kind.fields for name in (field.name, field.json_name)} - {"job"}
+    keys = {key: value for key, value in document.items() if key not in own}
+    return {key: document[key] for key in own & document.keys()} | {"job": keys}
+
+
+def _file_jobs(document: dict[str, Any], kind: Descriptor) -> dict[str, dict[str, Any]]:
+    """The jobs with the key `job`, which the message lacks, by path."""
+    found = {}
+    for name in (field.name for field in kind.fields if field.message_type is _JOB):
+        value = document.get(name)
+        for index, item in enumerate(value if isinstance(value, list) else [value]):
+            if isinstance(item, dict) and "job" in item:
+                found[name if item is value else join(name, index)] = item
+    return found
+
+
+def _refusal(error: BadDocuments, path: str) -> InvalidArgument:
+    violations = [
+        (f"{path}.{fault.path}".rstrip(".")[:ERROR_LENGTH_MAX], fault.message[:ERROR_LENGTH_MAX])
+        for fault in error.faults[:VIOLATIONS_MAX]
+    ]
+    message = "; ".join(map(": ".join, violations))
+    return InvalidArgument(
+        message, reason="FIELD_INVALID", field=violations[0][0], violations=violations
+    )
+
+
+def parse(document: dict[str, Any], kind: Descriptor) -> Any:
+    """Builds a request from proto JSON. Raises InvalidArgument."""
+    try:
+        return json_format.ParseDict(_message(document, kind, ""), GetMessageClass(kind)())
+    except (json_format.ParseError, ValueError, TypeError, AttributeError, OverflowError) as error:
+        message = " ".join(str(error)[:ERROR_LENGTH_MAX].split())
+        raise InvalidArgument(message, reason="FIELD_INVALID") from None
+
+
+def _message(document: object, kind: Descriptor, path: str) -> dict[str, Any]:
+    if not isinstance(document, dict):  # The parser would take "" or [] for an empty object.
+        raise _invalid(path, "expected an object")
+    if kind is _JOB and (keys := document.keys() & _FILE_KEYS):
+        advice = 'to use the keys of a job file, give the name as "job" instead of "name"'
+        raise _invalid(join(path, min(keys)), advice)
+    result = dict(document)
+    for field in kind.fields:
+        key = field.json_name if field.json_name in document else field.name
+        if (value := document.get(key)) is None:
+            continue
+        name = join(path, field.json_name)
+        if isinstance(value, list) and openapi.is_list(kind, field):
+            result[key] = [_value(item, field, name) for item in value]
+        else:
+            result[key] = _value(value, field, name)
+    return result
+
+
+def _value(value: object, field: FieldDescriptor, path: str) -> object:
+    """Rewrites a job file's form of a value, and rejects what the parser would misread."""
+    inner = field.message_type
+    if field.type == field.TYPE_BYTES:
+        if not (isinstance(value, str) and openapi.BASE64.fullmatch(value)):
+            raise _invalid(path, "expected base64")
+    elif field.type == field.TYPE_STRING and not isinstance(value, str):
+        if field.name != "args" or not isinstance(value, dict):
+            raise _invalid(path, "expected a string")
+        return json.dumps(value, ensure_ascii=False)
+    elif field.enum_type and isinstance(value, str) and value.islower():
+        return _enum_name(value, field.enum_type, path)
+    elif inner and inner.file.package == _JOB.file.package and not openapi.is_map(inner):
+        return _message(value, inner, path)
+    elif inner:
+        try:
+            if field.name == "params" and isinstance(value, dict):
+                return {name: text_of(item) for name, item in value.items()}
+            if inner.name == "Duration" and not _SECONDS.fullmatch(str(value)):
+                return wire_duration(duration(str(value))).ToJsonString()
+        except (TypeError, ValueError) as error:
+            raise _invalid(path, str(error)) from None
+    return value
+
+
+def _enum_name(word: str, kind: EnumDescriptor, path: str) -> str:
+    unspecified, *others = (str(each.name) for each in kind.values)
+    prefix = unspecified.removesuffix("UNSPECIFIED")
+    names = {name.removeprefix(prefix).lower(): name for name in others}
+    if word not in names:
+        raise _invalid(path, f"got {shown(word)}, expected one of {', '.join(names)}")
+    return names[word]
+
+
+def _invalid(path: str, problem: str) -> InvalidArgument:
+    message = f"{path}: {problem[:ERROR_LENGTH_MAX]}"
+    return InvalidArgument(message, reason="FIELD_INVALID", field=path)
