@@ -1,11 +1,11 @@
 """Says hello every five seconds.
 
-    python examples/hello.py        # Ctrl-C finishes what runs, then ends
+    python examples/hello.py        # Ctrl-C waits for running attempts, then exits
 
-The job stays in the cluster: stop the program, and its next run waits until it is back.
+The job stays in the cluster. If you stop the program, the next run waits until you start it again.
 """
 
-from tocsin import Client, Context, Every, Job, Worker
+from tocsin import Client, Context, Worker
 
 worker = Worker()
 
@@ -16,15 +16,7 @@ def greet(ctx: Context, name: str) -> str:
     return f"hello, {name}"
 
 
-JOB = Job(
-    name="examples/hello",
-    handler="greet",
-    schedules=[Every("5s")],
-    payload=Job.json(name="world"),
-)
-
-
 if __name__ == "__main__":
-    with Client() as client:
-        client.apply_job(JOB)  # the same definition again changes nothing
+    with Client() as client:  # finds the nodes in ./cluster.yaml
+        client.apply_job("examples/hello", handler=greet, every="5s", args={"name": "world"})
     worker.run()

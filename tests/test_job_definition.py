@@ -16,11 +16,11 @@ from msgspec import Struct, structs
 from tests.support.api import config as make_config
 from tocsin import Job, _convert
 from tocsin._convert.job import definition_of
-from tocsin._specs.job_documents import read_documents
+from tocsin._specs.job_documents import KEYS, read_documents
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import document_of, dumped, words_of
 from tocsin.cli._json import as_json
-from tocsin.client._handlers import JobFields
+from tocsin.client._job_keys import JobFields, JobKeys
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.core import command, job_traits, model, snapshot
@@ -268,6 +268,7 @@ def test_the_log_and_snapshots_keep_a_definition(sample, config):
 def test_the_client_has_every_field():
     assert {field.name for field in dataclasses.fields(Job)} == set(FIELDS)
     assert set(JobFields.__annotations__) == DEFINED - {"handler"} | {"etag"}
+    assert KEYS - set(JobKeys.__annotations__) == {"job", "handler", "args"}
     assert DEFINED_ATTRIBUTES == DEFINED
 
 

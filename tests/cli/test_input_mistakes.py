@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli import make_job
-from tocsin._specs.job_documents import _KEYS, read_what_is_good
+from tocsin._specs.job_documents import KEYS, read_what_is_good
 from tocsin._specs.job_guesses import GUESSES
 from tocsin.errors import Unavailable
 
@@ -55,7 +55,7 @@ def test_a_guessed_key_gets_the_right_suggestion(key, advice):
 
 
 def test_no_guess_is_a_real_key():
-    assert not GUESSES.keys() & _KEYS
+    assert not GUESSES.keys() & KEYS
 
 
 @pytest.mark.parametrize(

@@ -97,9 +97,14 @@ def test_crontab_page(page):
     assert job_names() == imported
 
 
+@follows("docs/guide/client.md")
+def test_client_page(page):
+    assert page.through("python3 ask.py") == block("guide/client.md", "SUCCEEDED 120")
+
+
 @follows("docs/guide/workers.md")
 def test_workers_page(page):
-    assert page.through("python3 deploy.py") == "{'rows': 2}\n"
+    assert '{"rows": 2}' in page.through("tocsin job trigger sales --wait")
     (worker,) = [each for each in query("tocsin worker list") if each["handlers"] == ["report"]]
     page.names["WORKER"] = worker["workerId"]
     page.finish()

@@ -1,4 +1,4 @@
-"""The README's first job and the failover guide, followed word for word in a clean environment.
+"""The README's first screen, followed word for word in a clean environment.
 
 The tree is copied, so that pip installs into an environment of its own, at the locked versions.
 Only the ports of cluster.yaml are changed, since the machine may run another cluster.
@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from tests.docs import pages
 from tests.support import waiting
 from tocsin_node.runtime.ports import free_ports
 
@@ -102,42 +103,54 @@ def tree(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
 
 
+def test_the_program_is_the_example() -> None:
+    (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "python"]
+    assert (ROOT / "examples/hello.py").read_text().endswith(f'"""\n\n{shown}')
+
+
+def test_each_make_command_installs_what_it_needs(tree: Path) -> None:
+    """Only plans them, because CI runs the quick tests and the demo anyway."""
+    lines = pages.blocks("README.md")[0].text.splitlines()
+    for line, last in zip(lines, ("tocsin demo", "-m pytest"), strict=True):
+        command = [*line.partition("#")[0].split(), "--dry-run"]
+        plan = subprocess.check_output(command, cwd=tree, env=clean_environment(), text=True)
+        assert re.search(f"(?s)-m venv .*pip install .*{last}", plan), plan
+
+
 def test_the_first_screen_works_word_for_word(tree: Path) -> None:
-    (first,) = blocks("README.md", "Your first job")
-    dev = Shell(tree, "dev", first)
+    start, work, kill = blocks("README.md", "Your first job")
+    shells = [Shell(tree, "1", start)]
     try:
-        until("a run prints", lambda: "    hi\n" in dev.text(), dev)
-        assert [job["name"] for job in json_of(tree, "job list")] == ["default/hello"]
-    finally:
-        dev.stop()
-    assert not (tree / ".venv/bin/pytest").exists(), "the developers' tools are not installed"
+        until("Tocsin is installed", lambda: "Successfully installed" in shells[0].text(), *shells)
+        assert not (tree / ".venv/bin/pytest").exists(), "the developers' tools are not installed"
+        until("the cluster is healthy", lambda: is_healthy(tree), *shells)
+        shells.append(worker := Shell(tree, "2", work))
+        until("a run prints", lambda: "hello, world" in worker.text(), *shells)
 
-    start, work, create, kill, _demo = blocks("docs/guide/local.md", "Try a failover")
-    nodes = Shell(tree, "1", start)
-    shells = [nodes]
-    try:
-        until("the cluster is healthy", lambda: is_healthy(tree), nodes)
-        shells.append(Shell(tree, "2", work))
-        watch = Shell(tree, "3", create)
-        shells.append(watch)
-        until("runs succeed", lambda: watch.text().count("SUCCEEDED") >= 2, *shells)
+        old = leader_pid(tree)
+        shells.append(third := Shell(tree, "3", [line.replace("PID", old) for line in kill]))
+        assert third.process.wait(PATIENCE_S) == 0, third.text()
+        print(third.text())
+        assert re.search(rf"(?i)leader .* {old} ", third.text())
+        (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "text"]
+        assert shown.splitlines()[0].split() in map(str.split, third.text().splitlines())
 
-        nodes_now = json_of(tree, "cluster status")["nodes"]
-        leader = next(node for node in nodes_now if node["role"] == "LEADER")
-        done = watch.text().count("SUCCEEDED")
-        typed = [line.replace("PID", str(leader["status"]["processId"])) for line in kill]
-        fourth = Shell(tree, "4", typed)
-        shells.append(fourth)
-        until("it goes on", lambda: watch.text().count("SUCCEEDED") >= done + 2, *shells)
-        assert fourth.process.wait(60) == 0, fourth.text()
-
-        runs = json_of(tree, "run list hello")
+        done = worker.text().count("hello, world")
+        until("runs continue", lambda: worker.text().count("hello, world") > done, *shells)
+        assert leader_pid(tree) != old
+        runs = json_of(tree, "run list examples/hello")
         times = sorted(datetime.fromisoformat(run["nominalTime"]) for run in runs)
         gaps = {(later - earlier).total_seconds() for earlier, later in pairwise(times)}
         assert gaps == {5.0}, times
+        until("each has run", lambda: all(run["name"] in worker.text() for run in runs), *shells)
     finally:
         for shell in reversed(shells):
             shell.stop()
+
+
+def leader_pid(tree: Path) -> str:
+    nodes = json_of(tree, "cluster status")["nodes"]
+    return next(str(node["status"]["processId"]) for node in nodes if node["role"] == "LEADER")
 
 
 def json_of(tree: Path, command: str) -> Any:

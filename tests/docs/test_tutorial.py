@@ -12,6 +12,7 @@ import pytest
 
 from tests.docs.pages import blocks
 from tests.docs.reader import TIMEOUT_S, until
+from tocsin import Client
 from tocsin_node.runtime.ports import free_ports
 
 KEEPS_RUNNING = re.compile(r"^tocsin dev |python3 worker\.py$| &$")
@@ -63,9 +64,10 @@ class Terminals(ExitStack):
             if line.startswith("export "):
                 self.environment.update([line.removeprefix("export ").split("=")])
                 continue
+            prefix = "" if line.startswith("kill ") else "exec env "  # kill is a builtin
             with self.output.open("ab") as output:
                 process = subprocess.Popen(
-                    ["bash", "-c", f"exec env {line.removesuffix(' &')}"],
+                    ["bash", "-c", prefix + line.removesuffix(" &")],
                     cwd=self.folder,
                     env=self.environment,
                     stdin=subprocess.DEVNULL,
@@ -97,6 +99,11 @@ def free_address(_):
     return f"127.1.{port // 256}.{port % 256}:{port}"
 
 
+def leader_pid(folder):
+    with Client(credentials=folder / "prod/admin.cred", timeout=TIMEOUT_S) as client:
+        return client.cluster_status(client.cluster_status().leader_id).process_id
+
+
 def test_the_tutorial_prints_what_it_shows(tmp_path):
     with Terminals(tmp_path) as terminals:
         for block in blocks("docs/tutorial.md"):
@@ -115,4 +122,6 @@ def test_the_tutorial_prints_what_it_shows(tmp_path):
                 if "cluster init" in block.text:
                     terminals.close()  # "stop the worker and tocsin dev"
                 script = re.sub(r"localhost:\d+", free_address, block.text)
+                if "kill -9 PID" in script:
+                    script = script.replace("PID", str(leader_pid(tmp_path)))
                 assert terminals.follow(script), terminals.printed()
