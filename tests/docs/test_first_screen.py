@@ -133,7 +133,9 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
         print(third.text())
         assert re.search(rf"(?i)leader .* {old} ", third.text())
         (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "text"]
-        assert shown.splitlines()[0].split() in map(str.split, third.text().splitlines())
+        for line in shown.splitlines():
+            pattern = re.sub(r"\d", ".", " +".join(line.removesuffix("...").split()))
+            assert re.search(f"(?m)^{pattern}", third.text()), line
 
         done = worker.text().count("hello, world")
         until("runs continue", lambda: worker.text().count("hello, world") > done, *shells)

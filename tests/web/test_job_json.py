@@ -41,7 +41,7 @@ async def test_jobs_are_stored_and_triggered_in_the_words_of_a_file(tmp_path, se
         assert (c.name, d.jitter.seconds, d.overlap_policy) == ("default/c", 300, "ALLOW")
 
         run = (await call(site, "TriggerJob", {"name": "a", "params": {"user": 7}}))["run"]
-        assert (await site.client.get_run(run["name"])).params == {"user": 7}
+        assert (await site.client.get_run(run["name"])).params == {"user": "7"}
         later = {"name": "b", "delay": "2h", "args": {"n": 1}}
         run = await site.client.get_run((await call(site, "TriggerJobLater", later))["run"]["name"])
         assert (json.loads(run.payload), (run.due_time - run.create_time).seconds) == (

@@ -27,7 +27,7 @@ VIOLATIONS_MAX = 16
 FILE_JOBS_MAX = 1_000
 
 _JOB = job_pb2.Job.DESCRIPTOR
-_FILE_KEYS = KEYS - _JOB.fields_by_name.keys()
+_FILE_KEYS = KEYS - {field.name for field in _JOB.fields}
 _SECONDS = re.compile(r"[^a-z]*s|[\d.]+e[-+]?\d+s")  # left to protobuf
 
 
