@@ -12,21 +12,24 @@ import os
 import sqlite3
 from contextlib import closing
 from datetime import timedelta
+from typing import Any
 
-from tocsin import Client, Context, Cron, Job, Retry, RetryPolicy, Worker
+from tocsin import Client, Context, Retry, Worker
 from tocsin.fencing import SqlFence
 from tocsin.idempotency import create_table, once
 
 worker = Worker(slots=4)
 settlements = SqlFence("settlement")
 
-JOB = Job(
-    name="examples/settle-ny",
-    handler="settle",
-    schedules=[Cron("0 2 * * *", time_zone="America/New_York")],
-    payload=Job.json(region="ny"),
-    retry_policy=RetryPolicy(max_attempts=5, initial_backoff=timedelta(seconds=1)),
-)
+NAME = "examples/settle-ny"
+JOB: dict[str, Any] = {
+    "handler": "settle",
+    "args": {"region": "ny"},
+    "cron": "0 2 * * *",
+    "tz": "America/New_York",
+    "max_attempts": 5,
+    "retry_initial": "1s",
+}
 
 
 class UnknownRegion(Exception):
@@ -88,5 +91,5 @@ def prepare() -> None:
 if __name__ == "__main__":
     prepare()
     with Client() as client:
-        client.apply_job(JOB)
+        client.apply_job(NAME, **JOB)
     worker.run()

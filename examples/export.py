@@ -8,9 +8,8 @@ The cluster stores each checkpoint, so the next attempt can resume on any worker
 """
 
 import json
-from datetime import timedelta
 
-from tocsin import Client, Context, Cron, Job, RetryPolicy, Worker, current
+from tocsin import Client, Context, Worker, current
 
 PAGES = 6
 
@@ -43,20 +42,15 @@ def notify(ctx: Context) -> str:
     return ctx.upstream_run
 
 
-JOBS = [
-    Job(
-        name="examples/export",
-        handler="export",
-        schedules=[Cron("30 4 * * *", time_zone="Asia/Tokyo")],
-        payload=Job.json(name="orders"),
-        retry_policy=RetryPolicy(max_attempts=3, initial_backoff=timedelta(seconds=1)),
-    ),
-    Job(name="examples/notify", handler="notify", after=["examples/export"]),
-]
-
-
 if __name__ == "__main__":
     with Client() as client:
-        for job in JOBS:
-            client.apply_job(job)
+        client.apply_job(
+            "examples/export",
+            handler="export",
+            args={"name": "orders"},
+            cron="30 4 * * *",
+            tz="Asia/Tokyo",
+            retry_initial="1s",
+        )
+        client.apply_job("examples/notify", handler="notify", after=["examples/export"])
     worker.run()

@@ -10,10 +10,9 @@ import ipaddress
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from tocsin import Client, Every, Job
+from tocsin import Client
 from tocsin.fencing import FENCING_TOKEN_HEADER, IDEMPOTENCY_KEY_HEADER
 from tocsin.workers.http import AddressPolicy, create_http_worker
-from tocsin.workers.http_payload import HttpPayload
 
 
 class Service(BaseHTTPRequestHandler):
@@ -51,21 +50,15 @@ class Service(BaseHTTPRequestHandler):
 def main() -> None:
     service = ThreadingHTTPServer(("127.0.0.1", 0), Service)
     threading.Thread(target=service.serve_forever, daemon=True).start()
-    request = HttpPayload(
-        url=f"http://127.0.0.1:{service.server_port}/reports",
-        method="POST",
-        headers={"Content-Type": "text/plain"},
-        body="the report of {{run}}",
-        timeout_s=10,
-    )
-    job = Job(
-        name="examples/http",
-        handler="http",
-        schedules=[Every("1m")],
-        payload=request.to_json_bytes(),
-    )
     with Client() as client:
-        client.apply_job(job)
+        client.apply_job(
+            "examples/http",
+            every="1m",
+            url=f"http://127.0.0.1:{service.server_port}/reports",
+            headers={"Content-Type": "text/plain"},
+            body="the report of {{run}}",
+            request_timeout="10s",
+        )
     # The worker blocks private addresses by default, so allow loopback.
     here = AddressPolicy(networks=[ipaddress.ip_network("127.0.0.0/8")])
     create_http_worker(policy=here).run()

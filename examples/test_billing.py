@@ -31,10 +31,10 @@ def rows(query: str) -> list[tuple[object, ...]]:
 async def test_accounts_are_charged_at_two_o_clock_although_the_leader_was_lost() -> None:
     async with Cluster.embedded(nodes=3, now="2026-11-29T06:59:58Z") as cluster:
         await cluster.serve(billing.worker)
-        await cluster.client.apply_job(billing.JOB)
+        await cluster.client.apply_job(billing.NAME, **billing.JOB)
         await cluster.kill_leader()
         await cluster.advance("2026-11-29T07:00:01Z")  # 02:00:01 in New York
-        (run,) = await cluster.runs(billing.JOB.name)
+        (run,) = await cluster.runs(billing.NAME)
         assert (run.state, run.result_json) == (RunState.SUCCEEDED, {"accounts": 3})
     assert rows("SELECT balance FROM account") == [(90,), (90,), (90,)]
 
@@ -42,9 +42,9 @@ async def test_accounts_are_charged_at_two_o_clock_although_the_leader_was_lost(
 async def test_a_week_charges_seven_times() -> None:
     async with Cluster.embedded() as cluster:
         await cluster.serve(billing.worker)
-        await cluster.client.apply_job(billing.JOB)
+        await cluster.client.apply_job(billing.NAME, **billing.JOB)
         await cluster.advance("7d")
-        assert len(await cluster.runs(billing.JOB.name)) == 7
+        assert len(await cluster.runs(billing.NAME)) == 7
     assert rows("SELECT balance FROM account") == [(30,), (30,), (30,)]
 
 
@@ -63,8 +63,8 @@ async def test_a_lost_lease_charges_nobody_twice(monkeypatch: pytest.MonkeyPatch
         return accounts_of(region)
 
     async with Cluster.embedded() as cluster:
-        await cluster.client.apply_job(billing.JOB)
-        run = await cluster.client.trigger(billing.JOB.name)
+        await cluster.client.apply_job(billing.NAME, **billing.JOB)
+        run = await cluster.client.trigger(billing.NAME)
         monkeypatch.setattr(billing, "accounts_of", slow_at_first)
         await cluster.serve(billing.worker)
         await first_is_at_work.wait()

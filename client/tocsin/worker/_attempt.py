@@ -166,8 +166,8 @@ class Handler:
         if self.in_process and not _process.is_importable(self.function):
             raise ValueError(
                 f"handler {self.name!r} cannot be imported by another process: executor='process' "
-                "needs a function at the top level of a module, with @worker.handler as its "
-                "outermost decorator"
+                "needs a function at the top level of a module, with @worker.handler or "
+                "@worker.job as its outermost decorator"
             )
 
 
