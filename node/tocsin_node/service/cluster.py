@@ -74,7 +74,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._folder = folder
         self._worker_count = worker_count
         self._backing_up = False
-        # Set by the server; see `Activity.backup`.
+        # Set by `Services`; see `Activity.backup`.
         self.record_backup: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
         self._began_ms = replica.clock.elapsed_ms()
         self._version = importlib.metadata.version("tocsin")

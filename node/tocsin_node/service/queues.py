@@ -86,7 +86,7 @@ class QueueService(ServiceBase):
         super().__init__(replica)
         self._slices = slices
         self._workers = workers
-        self.sharing: Sharing | None = None  # set by the server
+        self.sharing: Sharing | None = None  # set by `Services`
 
     # -- changes -------------------------------------------------------------------------------
 

@@ -39,7 +39,7 @@ _sequence = attrgetter("sequence")
 class AccessService(SignInCalls):
     """Implements AccessService. Grants and quotas work without `auth:`, but tokens need it."""
 
-    # Set by the server. Before a namespace is granted a fence prefix, this checks that the existing
+    # Set by `Services`. Before a namespace is granted a fence prefix, this checks that the existing
     # fences with that prefix are in the namespace's shard; see shards/control/fences.py.
     prepare_grant: Callable[[Iterable[NamespacePolicy], float, bool], Awaitable[None]] | None = None
 

@@ -48,7 +48,7 @@ class JobService:
         may_plan_zones: Callable[[], bool] = lambda: True,
     ) -> None:
         self._replica = replica
-        self.spread: Callable[[bool, float], Awaitable[None]] | None = None  # set by the server
+        self.spread: Callable[[bool, float], Awaitable[None]] | None = None  # set by `Services`
         self.writes = writes = JobWrites(replica, zones, may_plan_zones, stalls)
         self.CreateJob = self._copied(writes.CreateJob)
         self.UpdateJob = self._copied(writes.UpdateJob)

@@ -65,7 +65,7 @@ class JobWrites(ServiceBase):
         self._is_dev = replica.config.is_dev
         self._may_plan_zones = may_plan_zones
         self._reader = _apply.Reader(replica.config)
-        self.claim_queues: ClaimQueues | None = None  # set by the server
+        self.claim_queues: ClaimQueues | None = None  # set by `Services`
         self._shapes = Shapes(lambda: replica.state, self._resolved)
 
     async def CreateJob(  # noqa: N802
