@@ -14,6 +14,8 @@ import pytest
 GRACE_S = 0.5  # for those that have been told to end
 # Libraries start these once and share them, for as long as the process lives.
 SHARED = ("(_poll_wrapper)", "multiprocessing.resource_tracker", "multiprocessing.forkserver")
+# Threads of Tocsin's own pools. A reaper's process is reported by itself.
+SHARED += ("thread audit_", "thread tocsin-idle", "thread monitor-reaper")
 
 
 def alive():
