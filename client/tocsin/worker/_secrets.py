@@ -11,14 +11,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.errors import AttemptFailed
 from tocsin.worker._pieces import Pieces, Span
 
 if TYPE_CHECKING:
     from tocsin.context import Context
 
-SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-NAME_RULE = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
 SECRET_BYTES_MAX = 64 * 1024
 MASK = b"***"
 # A part of a secret, such as one of its lines, is also masked on its own if it is at least this
@@ -27,11 +26,6 @@ PART_LENGTH_MIN = 8
 # The most secret values that a process masks. Beyond that, the least recently read is forgotten.
 REVEALED_MAX = 1_000
 CONTEXT_BYTES = 256  # of a stream's earlier output, in which a wrapped secret may have begun
-
-
-def is_secret_name(name: object) -> bool:
-    """Whether `name` is a valid secret name. Such a name is safe to use as a file name."""
-    return isinstance(name, str) and SECRET_NAME.fullmatch(name) is not None
 
 
 def namespace_of(context: Context) -> str:

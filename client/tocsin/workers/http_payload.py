@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.params import text_of
-from tocsin.worker._secrets import NAME_RULE, is_secret_name
 from tocsin.workers._http_conditions import LENGTH_MAX, AmbiguousValueError, Condition, parse_path
 from tocsin.workers._payload_error import PayloadError
 

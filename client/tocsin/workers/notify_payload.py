@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tocsin.worker import _secrets as secrets
+from tocsin import _secret_names as secrets
 from tocsin.workers._payload_error import PayloadError
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
+from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.errors import TocsinError
-from tocsin.worker._secrets import NAME_RULE, is_secret_name
 
 HANDLER = "shell"
 DEFAULT_SHELL = "/bin/sh"
