@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.api import until
+from tests.support.async_waiting import until
 from tests.support.http_jobs import LOCAL
 from tests.support.programs import require
 from tocsin import Job, OverlapPolicy, RetryPolicy, RunState
@@ -85,6 +85,7 @@ def job(name, port):
         handler="http",
         payload=HttpPayload(url=f"http://127.0.0.1:{port}/{name}", method="POST").to_json_bytes(),
         overlap_policy=OverlapPolicy.ALLOW,
+        keep_runs=RUNS,  # By default, 20 later runs evict one that its caller has yet to read.
         # The cluster's clock stands still, so a run would wait for its retry forever.
         retry_policy=RetryPolicy(non_retryable_errors=LOST),
     )
@@ -97,9 +98,14 @@ async def test_each_healthy_run_executes_once_in_one_attempt(server, tmp_path):
     runs = []
 
     async def until_generation(number):
-        async with asyncio.timeout(120):
-            while (tmp_path / "log").read_text().count(started) < number * processes:
-                await asyncio.sleep(0.1)
+        log = (tmp_path / "log").read_text
+        await until(
+            lambda: log().count(started) >= number * processes,
+            f"generation {number} of the server starts",
+            within_s=120,
+            logs=log,
+            every_s=0.1,
+        )
 
     async def call():
         while len(runs) < RUNS or not reloading.done():

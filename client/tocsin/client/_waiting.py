@@ -31,6 +31,7 @@ POLL_FIRST_S = 0.5  # without a first message from the watch
 POLL_AFTER_S = 3.0  # without a later one; an idle watch sends a heartbeat every 2 s
 POLL_PAUSE_MAX_S = 2.0
 STALE_AFTER_S = 5.0  # without a message or a poll, a timeout says that the states may be old
+CHECK_EVERY_S = 10.0  # between checks that a watched run still exists
 EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
 
 _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
@@ -113,15 +114,16 @@ class _JobWait:
         self._poll_at = self._watched_at + POLL_FIRST_S
 
     def start(self, group: asyncio.TaskGroup) -> None:
-        self._tasks = [group.create_task(self._watch()), group.create_task(self._poll())]
+        self._tasks = [group.create_task(work()) for work in (self._watch, self._poll, self._check)]
 
     def is_stale(self) -> bool:
         return bool(self._waited) and time.monotonic() - self._confirmed_at > STALE_AFTER_S
 
     async def _watch(self) -> None:
         wanted = "child=any" if any(self._known[name].parent for name in self._waited) else ""
+        oldest = refusals = 0
         while self._waited:
-            revision = min(self._known[name].revision for name in self._waited)
+            revision = max(oldest, min(self._known[name].revision for name in self._waited))
             try:
                 async with contextlib.aclosing(
                     self._source._watch(self._job, wanted, revision)
@@ -130,10 +132,16 @@ class _JobWait:
                         self._receive(await anext(frames))
                     while self._waited:
                         self._receive(await anext(frames))
-            except RevisionCompacted:
+            except RevisionCompacted as error:
+                # These reads cover the changes up to the oldest revision that the node accepts.
+                oldest = int(error.metadata.get("oldest_revision", 0))
                 for name in sorted(self._waited):
                     if name in self._waited:
                         self._note(await _read(self._source, name))
+                # The next eviction outdates that revision, so every other try follows at once.
+                refusals += 1
+                if self._waited and refusals % 2 == 0:
+                    await asyncio.sleep(PAUSE)
             except _UNANSWERED:
                 await asyncio.sleep(PAUSE)
 
@@ -166,6 +174,18 @@ class _JobWait:
             self._confirmed_at = time.monotonic()
             if run.revision > self._known[name].revision:
                 self._note(run)
+
+    async def _check(self) -> None:
+        """Reads the runs in turn, because a watch omits one that is evicted before it is sent."""
+        while self._waited:
+            for name in filter(self._waited.__contains__, sorted(self._waited)):
+                await asyncio.sleep(CHECK_EVERY_S)
+                try:
+                    await _read(self._source, name)
+                except NotFound:
+                    await asyncio.sleep(EVICTED_AFTER_S)
+                    if name in self._waited:
+                        raise
 
     def _note(self, run: Run) -> None:
         if run.name not in self._waited:
