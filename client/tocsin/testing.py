@@ -327,6 +327,9 @@ class Cluster:
             worker._use_client(None)
         if error is not None and self.handler_errors:
             told = "\n".join(str(each) for each in self.handler_errors)
+            # A group's note would be printed above the exceptions in it, and bury them.
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[-1]
             error.add_note(f"Handlers raised:\n{told}")
         concurrent.futures.wait([future for _, _, future in self._served], CLOSE_WITHIN)
         self._embedded.close()

@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 import threading
+import traceback
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -31,7 +32,7 @@ from tocsin import (
     RunState,
     Worker,
 )
-from tocsin.testing import Cluster
+from tocsin.testing import Cluster, HandlerError
 from tocsin.types import After
 
 WITHIN = 20.0  # real seconds for what other threads bring about
@@ -440,6 +441,16 @@ async def test_the_failure_of_a_test_tells_what_handlers_raised() -> None:
     (note,) = caught.value.__notes__
     assert "attempt 1" in note
     assert "KeyError: 'no such account'" in note
+
+
+def test_what_handlers_raised_is_printed_after_the_errors_of_a_task_group() -> None:
+    cluster = Cluster.embedded()
+    cluster.handler_errors.append(HandlerError(run="a/b/c", attempt=1, error=KeyError("account")))
+    group = ExceptionGroup("outer", [OSError(), ExceptionGroup("inner", [TimeoutError()])])
+    with pytest.raises(ExceptionGroup), cluster:
+        raise group
+    text = "".join(traceback.format_exception(group))
+    assert text.index("OSError") < text.index("TimeoutError") < text.index("KeyError")
 
 
 @pytest.mark.tocsin_cluster(nodes=3, now="2026-11-29T06:59:58Z")
