@@ -34,7 +34,7 @@ async def page(console_errors):
         browser = await playwright.chromium.launch(
             executable_path=chromium, args=[*FLAGS.split(), LOOPBACK_ONLY]
         )
-        tabs = await browser.new_context()
+        tabs = await browser.new_context(timezone_id="UTC")
         tabs.on("weberror", lambda error: console_errors.append(str(error.error)))
         tabs.on("console", lambda line: line.type == "error" and console_errors.append(line.text))
         yield await tabs.new_page()

@@ -79,7 +79,8 @@ async def test_a_month_with_three_failures_is_repaired_from_the_overview(served,
     await click("Grid")
     await click("data · 4 jobs")
     await expect(cells).to_have_count(4 * 30)
-    for state, count in {"failed": 6, "skipped": 2, "cancelled": 1, "blocked": 3}.items():
+    counts = {"failed": 1, "upstream_unmet": 5, "skipped": 2, "cancelled": 1, "blocked": 3}
+    for state, count in counts.items():
         await expect(page.locator(f"#job-grid td .{state}")).to_have_count(count)
     await look("grid-4")
 
@@ -103,7 +104,7 @@ async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, 
     await cluster.advance("1d")
     await cluster.client.pause_queue("default")
     await page.goto(f"{url}/jobs/data/ingest")
-    await click("Grid", "link")
+    await page.locator("#heading").get_by_role("link", name="Grid").click()
     await click("Repair", "link")
     await page.wait_for_load_state()
     await click("Start repair")

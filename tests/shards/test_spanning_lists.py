@@ -222,6 +222,10 @@ async def test_a_worker_has_one_row_and_is_drained_and_removed_everywhere(tmp_pa
             await until(lambda: sum(len(state.leases) for state in states) == 5)
             (row,) = (await caller.call("ListWorkers")).workers
             assert (row.worker_id, row.slots, row.busy) == ("w", 5, 5)
+            found = await caller.call("ListWorkers", with_counts=True, state="busy")
+            assert [each.busy for each in found.workers] == [5]
+            assert dict(found.counts.states) == {"all": 1, "busy": 1}
+            assert dict(found.counts.queues) == {"default": 1}
             queue = (await caller.call("GetQueue", name="default")).queue
             assert (queue.worker_count, queue.held_run_count) == (1, 5)
             (host,) = (await caller.call("ListHosts")).hosts

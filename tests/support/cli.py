@@ -451,6 +451,9 @@ class FakeClient:
         )
         return CalendarPreview(stretches=(last,), warnings=("nothing is left",))
 
+    def _list_fleet(self, **options: Any) -> tuple[list[types.WorkerInfo], bool]:
+        return self.list_workers(**options), False
+
     def list_workers(self, *, with_lost: bool = False, queue: str = "") -> list[types.WorkerInfo]:
         self._note("list_workers")
         return [each for each in self.workers if not queue or queue in each.queues]

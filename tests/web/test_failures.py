@@ -58,11 +58,11 @@ def repair(label, first, last):
 
 async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
     await pipeline(site)
-    assert await main_button(site, "ingest") == repair("Retry the failed time", ONE, ONE)
+    assert await main_button(site, "ingest") == repair("Repair the failed time", ONE, ONE)
     assert "failed with RuntimeError: broken" in await site.page("/jobs/default/ingest")
     site.failing.clear()
     await site.cluster.advance("61m")
-    assert await main_button(site, "ingest") == repair("Retry the failed time", ONE, ONE)
+    assert await main_button(site, "ingest") == repair("Repair the failed time", ONE, ONE)
     page = text(await site.page("/jobs/default/ingest"))
     assert f"Blocks 1 job: default/ingest at {ONE} failed" in page
     assert "Failing" not in page
@@ -75,7 +75,7 @@ async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
 async def test_a_failure_is_listed_once_with_what_it_blocks(site):
     await pipeline(site)
     await site.cluster.advance("61m")
-    assert await main_button(site, "ingest") == repair("Retry the failed times", ONE, TWO)
+    assert await main_button(site, "ingest") == repair("Repair the failed times", ONE, TWO)
     (row,) = await problems(site)
     assert row.startswith(f"Failing RuntimeError broken default/ingest default/ingest at {ONE}")
     assert "Blocks default/report" in row

@@ -22,8 +22,12 @@ async def test_queues_and_workers_are_paged_and_filtered(monkeypatch):
             )
 
         assert await shown("") == "q0 q1 w0 w1"
-        assert 'href="/queues?worker_page=1">Next' in await site.page("/queues")
-        assert await shown("page=1&worker_page=99") == "q2 q3 w4"
+        query = "page=99"
+        for expected in "q4 w2 w3", "q4 w4":
+            text = await site.page(f"/queues?{query}")
+            assert "All (5)" in text
+            query = re.search(r'rel="next" href="/queues\?(.*?)"', text)[1]
+            assert await shown(query) == expected
         assert await shown("q=rack%3Dr1") == "w1 w3"
         assert await shown("show=draining") == "q0 q1"
         assert [each.worker_id for each in await site.client.list_workers(queue="q3")] == ["w3"]

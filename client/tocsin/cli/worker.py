@@ -144,13 +144,17 @@ def list_(settings: Settings, /, **options: Any) -> None:
     """
     listing, empty = Listing(settings, **options), "no workers: start one with tocsin worker shell"
     with settings.client() as client:
-        workers = [
-            each
-            for each in client.list_workers(with_lost=True, queue=listing.queue)
-            if listing.matches(
-                _state(each), (each.worker_id, each.host, each.sdk, *each.handlers), each.labels
-            )
-        ]
+        found, returning = client._list_fleet(with_lost=True, queue=listing.queue)
+    if returning:
+        _output.note("note: workers may still be returning after a change of leader")
+        empty = "no workers yet"
+    workers = [
+        each
+        for each in found
+        if listing.matches(
+            _state(each), (each.worker_id, each.host, each.sdk, *each.handlers), each.labels
+        )
+    ]
     if listing.group_by:
         members = (
             (group, {_state(each): 1, "busy": each.busy, "slots": each.slots})

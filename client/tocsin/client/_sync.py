@@ -262,6 +262,7 @@ class Client:
     access_log = _blocking(AsyncClient.access_log)
 
     # Workers
+    _list_fleet = _blocking(AsyncClient._list_fleet)
     list_workers = _blocking(AsyncClient.list_workers)
     list_hosts = _blocking(AsyncClient.list_hosts)
     remove_host = _blocking(AsyncClient.remove_host)

@@ -26,14 +26,21 @@ class WorkerCalls(ServiceCalls):
             >>> [worker.handlers for worker in client.list_workers()]
             [('report',)]
         """
-        workers: list[WorkerInfo] = []
+        return (await self._list_fleet(with_lost=with_lost, queue=queue))[0]
+
+    async def _list_fleet(
+        self, *, with_lost: bool = False, queue: str = ""
+    ) -> tuple[list[WorkerInfo], bool]:
+        """Returns the workers, and whether others may still be returning to a new leader."""
+        workers, returning = list[WorkerInfo](), False
         request = worker_pb2.ListWorkersRequest(
             with_lost=with_lost, queue=queue, page_size=PAGE_SIZE
         )
         async for page in self._pages(lambda s: s.workers.ListWorkers, request):
             workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
+            returning |= page.returning
         # An older leader ignores the queue.
-        return [each for each in workers if not queue or queue in each.queues]
+        return [each for each in workers if not queue or queue in each.queues], returning
 
     async def list_hosts(self, queue: str = "") -> list[Host]:
         """Returns the roster of one queue or of all, sorted by name. It includes absent hosts.

@@ -252,7 +252,9 @@ class Survey:
         found.unfinished |= queued
         if not job.template.schedules:  # `after` starts it again whenever its upstream job runs
             above = (self.jobs[name] for name in _follows(job) if name in self.jobs)
-            found.times = sorted({*found.times, *(ms for each in above for ms in each.times)})
+            inherited = {ms for each in above for ms in each.times}
+            found.counts["following"] = len(inherited - found.lacking)
+            found.times = sorted(inherited.union(found.times))
         if full or found.counts.total() or found.times:
             self.jobs[job.name] = found
             self._note_job(found, full)

@@ -71,6 +71,7 @@ TIME_BASE = 2**62
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
 _Frames = AsyncGenerator[run_pb2.WatchRunsResponse, None]
 _Command = Callable[[RequestKey, tuple[str, ...]], commands.Command]
+SMALL_PAYLOAD_BYTES = 4096
 
 _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
 
@@ -183,6 +184,8 @@ class RunService(ServiceBase):
             run = state.runs.get(name)
             if run is not None and _is_wanted(state, run, parent, wanted):
                 proto = self.shown(run)
+                if request.with_small_payloads and len(run.payload or b"") <= SMALL_PAYLOAD_BYTES:
+                    proto.payload = run.payload or b""
                 if not page.takes(proto.ByteSize()):
                     assert last is not None, "the first run always fits"
                     response.next_page_token = encode_token(_position(last), *parameters)

@@ -34,6 +34,7 @@ _TO_RUN = {
     "rerun_count": "out of date",
     "restarted_count": "waiting",
 }
+_PLANNED = _TO_RUN | {"following_count": "to start after its upstream job"}
 _LEFT = {"unfinished_count": "unfinished", "unknown_count": "unknown", "paused_count": "paused"}
 
 
@@ -79,7 +80,9 @@ def repair(
         first, *others = _selected(client, name)
         found = client.repair(first, from_time, to_time, other_jobs=others, validate_only=True)
         note_midnight(to_time, found.to_time)
-        steps = [_step(each) for each in found.jobs if _counts(each, _TO_RUN) and not each.left_out]
+        steps = [
+            _step(each) for each in found.jobs if _counts(each, _PLANNED) and not each.left_out
+        ]
         _plan.review(steps, yes=yes or dry_run, warnings=found.notes)
         noted = found.notes if steps else ()
         if dry_run:
@@ -135,7 +138,7 @@ def _follow(client: Client, found: Repair, others: Sequence[str]) -> Repair:
 
 
 def _step(job: JobRepair) -> str:
-    return f"{job.job}: {_counts(job, _TO_RUN)}"
+    return f"{job.job}: {_counts(job, _PLANNED)}"
 
 
 def _planned(found: Repair) -> str:

@@ -11,7 +11,8 @@ from itertools import islice, pairwise
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import DAY_MS
+from tocsin_node.core.model import DAY_MS, Condition, Job
+from tocsin_node.core.rules import needs
 from tocsin_node.core.rules.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import periods
@@ -86,6 +87,7 @@ def fill(
     put_time(proto.read_time, now_ms)
     most = min(COUNTED_MAX, ALL_COUNTED_MAX // max(1, len(members) * len(proto.column_time)))
     waiting: list[tuple[pb.GridCell, TimeState]] = []
+    followers: list[tuple[Job, JobStates]] = []
     for member in _by_pipeline(members):
         job = member.job
         row = proto.rows.add(job=job.name, level=member.level)
@@ -97,7 +99,10 @@ def fill(
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
             yield from _summarise(row.cells.add(), states, stretches, waiting, evicted)
+        if job.template.after and not row.scheduled:
+            followers.append((job, states))
     yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
+    yield from _mark_unstarted(proto, followers)
 
 
 def _mark_blocked(
@@ -111,6 +116,31 @@ def _mark_blocked(
             cell.blocked_by = blockage.run if blockage.is_named else ""
             put_time(cell.time, each.time_ms)
         yield
+
+
+def _mark_unstarted(proto: pb.JobGrid, followers: list[tuple[Job, JobStates]]) -> Iterator[None]:
+    """Marks the cells in which an `after` job has no run for an upstream time that needs repair."""
+    rows = {row.job: row.cells for row in proto.rows}
+    lacking: dict[tuple[str, int], int] = {}  # such a time, by job and column
+    for job, states in followers:  # upstream first
+        for after in job.template.after:
+            if after.condition is Condition.FAILURE:
+                continue
+            ends = ("failed", "cancelled") if after.condition is Condition.SUCCESS else ()
+            for at, above in enumerate(rows.get(after.job, ())):
+                if not above.blocked and above.state not in ("missed", "skipped", *ends):
+                    continue
+                cell = rows[job.name][at]
+                time_ms = lacking.get((after.job, at), above.time.ToMilliseconds())
+                if (
+                    cell.state in ("", "succeeded", "covered")
+                    and not above.unscheduled
+                    and time_ms >= job.create_time_ms
+                    and all(each.upstream != after.job for each in states.times(time_ms, time_ms))
+                ):
+                    cell.blocked, lacking[job.name, at] = True, time_ms
+                    cell.blocked_by = above.blocked_by if above.blocked else above.run
+                yield
 
 
 def _by_pipeline(members: dict[str, Member]) -> list[Member]:
@@ -155,6 +185,8 @@ def _summarise(
             yield
     if cell.state == "waiting":
         waiting.extend((cell, each) for each in worst[:DIAGNOSED_MAX])
+    if cell.state == "failed":
+        cell.upstream_unmet = all(each.run and needs.unmet_cause(each.run) for each in worst)
     if worst:
         first = min(worst, key=lambda each: (each.run is None, each.time_ms))
         put_time(cell.time, first.time_ms)

@@ -12,7 +12,7 @@ from heapq import nlargest
 from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
-from tocsin_node.core.rules import children
+from tocsin_node.core.rules import children, needs
 from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
@@ -113,13 +113,15 @@ class Summary:
     def _error(self, run: Run | EvictedRun) -> tuple[str, str]:
         if isinstance(run, EvictedRun):
             return "run-evicted", "the run is no longer kept"
+        if needs.unmet_cause(run):
+            return needs.UNMET, "an upstream job did not succeed in time"
         kind, message = children.error_of(run)[0], ""
         failure = children.first_failure(self._state, run)
         if attempt := failure[1] if failure else next(reversed(run.attempts), None):
             kind = kind or attempt.error_kind or attempt.outcome.lower()
             if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
                 message = last_line(attempt.error_message, MESSAGE_CHARS)
-        return kind, message
+        return kind or "not-started", message
 
     def _add_failure(self, run: Run | EvictedRun) -> None:
         self._response.failing_count += 1

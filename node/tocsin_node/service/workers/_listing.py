@@ -16,7 +16,10 @@ from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._hosts import check_queue
+from tocsin_node.service.workers.selection import STATES, Selection
 
+QUERY_CHARS_MAX = 256
+QUEUES_COUNTED_MAX = 14_000  # keeps the counts under 1 MiB, which fits beside a full page
 _BETWEEN = "\0"  # separates the worker id and instance id in a position; neither contains it
 
 
@@ -26,11 +29,9 @@ async def list_workers(
     request: worker_pb2.ListWorkersRequest,
     context: CallContext,
 ) -> worker_pb2.ListWorkersResponse:
-    faults, most, queue = Violations(), admission.PAGE_SIZE_MAX, request.queue
-    size = admission.page_size(request.page_size, faults, default=most, most=most)
-    check_queue(queue, faults)
-    faults.refuse_if_any()
-    # The queue is left out, so that a shard whose leader is older accepts the same tokens.
+    size, queue, selection = _admit(request), request.queue, Selection(request)
+    is_plain = not (request.query or request.state or request.with_counts)
+    # The filters are left out, so that a shard whose leader is older accepts the same tokens.
     parameters = "ListWorkers", str(request.with_lost)
     _, after = decode_token(request.page_token, *parameters) or (0, "")
     sessions, holders, caller = dispatcher.sessions, dispatcher.holders, context.caller
@@ -43,6 +44,7 @@ async def list_workers(
             if (
                 (not queue or queue in each.queues)
                 and (visible is None or not visible.isdisjoint(each.queues))
+                and (is_plain or selection.add(each, busy=holders.count(each.instance_id)))
                 and (position := each.worker_id + _BETWEEN + each.instance_id) > after
             ):
                 heappush(found, (position, index))
@@ -50,11 +52,17 @@ async def list_workers(
         await pace.pause_if_expired()
         if (
             (worker_id := holders.worker_id(instance_id))
-            and (position := worker_id + _BETWEEN + instance_id) > after
             and (visible is None or any(map(caller.sees, holders.held_by(instance_id))))
+            and selection.add(worker_pb2.Worker(worker_id=worker_id), busy=1, lost=True)
+            and (position := worker_id + _BETWEEN + instance_id) > after
         ):
             heappush(found, (position, -1))
     response, page = worker_pb2.ListWorkersResponse(), Page(size)
+    response.returning = sessions.returns.awaits_fleet()
+    if request.with_counts and len(selection.queues) <= QUEUES_COUNTED_MAX:
+        response.counts.states.update({"all": 0, **selection.states})
+        async for counts in pace.parts(selection.queues.items()):
+            response.counts.queues.update(counts)
     while found:
         await pace.pause_if_expired()
         position, index = heappop(found)
@@ -71,6 +79,19 @@ async def list_workers(
         response.workers.append(worker)
         after = position
     return response
+
+
+def _admit(request: worker_pb2.ListWorkersRequest) -> int:
+    """Validates a request, and returns its page size."""
+    faults, most = Violations(), admission.PAGE_SIZE_MAX
+    size = admission.page_size(request.page_size, faults, default=most, most=most)
+    check_queue(request.queue, faults)
+    if len(request.query) > QUERY_CHARS_MAX:
+        faults.add("query", f"expected at most {QUERY_CHARS_MAX} characters")
+    if request.state not in ("", *STATES):
+        faults.expected("state", request.state, ", ".join(STATES))
+    faults.refuse_if_any()
+    return size
 
 
 def worker_proto(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> worker_pb2.Worker:

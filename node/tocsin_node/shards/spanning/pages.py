@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from tocsin.v1 import job_pb2, run_pb2, usage_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._pages import Page, Position, decode_token, encode_token, not_a_token
 from tocsin_node.service.jobs._history import AUDIT_PAGE_JOBS
 from tocsin_node.shards.spanning import parts, tokens
@@ -38,6 +39,7 @@ class Listing:
         parameters: the rest of the token, given the request.
         combine: makes one row of those with the same position, which come in shard order.
         fills: a page is short only at the end of the list, or because of its size in bytes.
+        finish: sets the merged response's other fields from the shards' responses, in steps.
     """
 
     rows: str
@@ -47,6 +49,7 @@ class Listing:
     size_default: int = 100
     descending: bool = False
     fills: bool = True
+    finish: Callable[[Any, list[Any]], Iterable[None]] = lambda merged, responses: ()
 
     async def __call__(self, span: Span, request: Any) -> Message:
         size, parameters = request.page_size or self.size_default, self.parameters(request)
@@ -87,6 +90,7 @@ class Listing:
             merged.reach.CopyFrom(reach)
         if hasattr(merged, "scan_time"):
             set_scan_time(merged, responses)
+        await TimeSlice(span.clock).run(self.finish(merged, responses))
         return merged  # type: ignore[no-any-return]
 
     def _before(self, one: Position, other: Position) -> bool:

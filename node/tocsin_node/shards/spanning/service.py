@@ -95,6 +95,7 @@ _WORKERS = Listing(
     lambda worker: (0, f"{worker.worker_id}\0{worker.instance_id}"),
     lambda r: ("ListWorkers", str(r.with_lost)),
     totals.worker,
+    finish=totals.set_fleet,
     size_default=PAGE_SIZE_MAX,
 )
 _HOSTS = Listing(

@@ -130,6 +130,7 @@ class Span:
         self.method = method
         self.context = context
         self.missing = missing
+        self.clock = node.replica.clock
         self.shards = parts.active_shards(node.replica.state)
         if missing:
             self.shards = [shard for shard in self.shards if shard not in missing]

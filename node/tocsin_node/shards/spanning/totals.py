@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from operator import add
 from typing import Any, TypeVar
@@ -49,6 +49,23 @@ def worker(rows: list[worker_pb2.Worker]) -> worker_pb2.Worker:
     merged.draining = any(row.draining for row in rows)
     merged.left_out_queues[:] = sorted({queue for row in rows for queue in row.left_out_queues})
     return merged
+
+
+def set_fleet(
+    merged: worker_pb2.ListWorkersResponse, responses: list[worker_pb2.ListWorkersResponse]
+) -> Iterator[None]:
+    """Takes the highest of each count, because a worker is connected to every shard."""
+    merged.returning = any(each.returning for each in responses)
+    if not responses or not all(each.HasField("counts") for each in responses):
+        return
+    first, *others = (each.counts for each in responses)
+    merged.counts.CopyFrom(first)
+    merged.counts.lower_bounds = bool(others)
+    for other in others:
+        for own, more in (merged.counts.states, other.states), (merged.counts.queues, other.queues):
+            for name in more:
+                own[name] = max(own[name], more[name])
+                yield
 
 
 def host(rows: list[worker_pb2.Host]) -> worker_pb2.Host:

@@ -4,58 +4,51 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from starlette.responses import Response
 
 from tocsin.errors import ApiError
 from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, shard_pb2, worker_pb2
+from tocsin_node.service.workers.selection import STATES, Selection
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 100
 MOVES_SHOWN = 10
 QUEUE_STALLS = ("queue_paused", "not_granted", "no_worker", "stranded")  # their subject is a queue
-_WORKER_STATES: dict[str, Callable[[worker_pb2.Worker], bool]] = {
-    "busy": lambda worker: worker.busy > 0,
-    "draining": lambda worker: worker.draining,
-    "stuck": lambda worker: worker.stuck > 0,
-    "lost": lambda worker: worker.lost,
-}
 
 
 async def queues(view: View) -> Response:
-    listed, workers, groups = await asyncio.gather(
-        _list_queues(view), list_workers(view), list_stalls(view)
+    request = worker_pb2.ListWorkersRequest(
+        with_lost=True,
+        query=view.query("q"),
+        state=view.query("show") if view.query("show") in STATES else "",
+        page_size=PAGE_SIZE,
+        page_token=view.query("worker_page"),
+    )
+    listed, fleet, groups = await asyncio.gather(
+        _list_queues(view), list_workers(view, request), list_stalls(view)
     )
     stalls = defaultdict(list)
     for group in groups:
         if group.stall.kind in QUEUE_STALLS and group.stall.kind != "queue_paused":
             stalls[group.stall.subject].append(group.stall)
-    serving, jobs = serving_workers(workers), {}
+    serving, jobs = dict(fleet.counts.queues), {}
     if view.has("viewer"):
         jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
     text = view.query("q").lower()
     names = sorted(name for name in {*listed, *serving, *jobs, *stalls} if text in name)
-    workers = [each for each in workers if text in _search_text(each)]
-    by_state = {state: list(filter(test, workers)) for state, test in _WORKER_STATES.items()}
-    shown = by_state.get(view.query("show"), workers)
     return view.render(
         "queues",
         queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
-        workers=shown,
-        by_state={"": workers, **by_state},
+        fleet=fleet,
+        states=STATES,
         queue_page=_page(names, view.number("page")),
-        worker_page=_page(shown, view.number("worker_page")),
         serving=serving,
         jobs=jobs,
         stalls=dict(stalls),
         page_size=PAGE_SIZE,
     )
-
-
-def _search_text(worker: worker_pb2.Worker) -> str:
-    names = worker.worker_id, worker.host, worker.sdk, *worker.queues, *worker.handlers
-    return " ".join([*names, *map("=".join, worker.labels.items())]).lower()
 
 
 def _page(items: Sequence[object], number: int) -> range:
@@ -86,17 +79,28 @@ async def access_log(view: View) -> Response:
     return view.render("access", events=events[:PAGE_SIZE], following=following)
 
 
-async def list_workers(view: View) -> list[worker_pb2.Worker]:
-    """The connected workers; empty without a leader, which alone knows them."""
-    workers: list[worker_pb2.Worker] = []
-    request = worker_pb2.ListWorkersRequest(with_lost=True)
-    while not view.stale:
+async def list_workers(
+    view: View, request: worker_pb2.ListWorkersRequest
+) -> worker_pb2.ListWorkersResponse:
+    """A page of workers, and the counts of all. Empty without a leader, which alone knows them."""
+    if view.stale:
+        return worker_pb2.ListWorkersResponse()
+    request.with_counts = True
+    page: worker_pb2.ListWorkersResponse = await view.call(request)
+    if page.HasField("counts"):
+        return page
+    # An older leader neither filters nor counts.
+    selection, found = Selection(request), worker_pb2.ListWorkersResponse(returning=page.returning)
+    request = worker_pb2.ListWorkersRequest(with_lost=request.with_lost)
+    while True:
         page = await view.call(request)
-        workers += page.workers
+        found.workers.extend(w for w in page.workers if selection.add(w, busy=w.busy, lost=w.lost))
         if not page.next_page_token:
             break
         request.page_token = page.next_page_token
-    return workers
+    found.counts.states.update(selection.states)
+    found.counts.queues.update(selection.queues)
+    return found
 
 
 async def list_stalls(
@@ -113,15 +117,6 @@ async def list_stalls(
         if error.reason:
             raise
         return []  # The leader runs a release without this method.
-
-
-def serving_workers(workers: list[worker_pb2.Worker]) -> dict[str, list[worker_pb2.Worker]]:
-    """The workers that accept runs, by queue."""
-    by_queue = defaultdict(list)
-    for worker in workers:
-        for queue in () if worker.lost or worker.draining else worker.queues:
-            by_queue[queue].append(worker)
-    return dict(by_queue)
 
 
 async def _list_queues(view: View) -> dict[str, queue_pb2.Queue]:

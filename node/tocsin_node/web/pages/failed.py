@@ -58,7 +58,7 @@ def _period(stall: job_pb2.Stall) -> tuple[str, str, bool] | None:
 
 
 def _repair(job: str, first: str, last: str, has_failed: bool) -> Retry:
-    verb = "Retry the failed" if has_failed else "Run the missing"
+    verb = "Repair the failed" if has_failed else "Repair the missing"
     period = f"for {first}" if first == last else f"for what it lacks from {first} to {last}"
     return Retry(
         f"{verb} {'time' if first == last else 'times'}",

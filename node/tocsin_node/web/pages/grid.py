@@ -16,7 +16,7 @@ from tocsin.errors import FailedPrecondition, InvalidArgument, Overloaded
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.web.pages.view import View
 
-TO_REPAIR = ("failed", "cancelled", "missed", "skipped", "out_of_date")
+TO_REPAIR = ("failed", "upstream_unmet", "cancelled", "missed", "skipped", "out_of_date")
 _WORDS = {"leased": "running", "retry_wait": "retrying"}
 _MOMENT = timedelta(milliseconds=1)
 
@@ -105,9 +105,12 @@ def _columns(view: View, found: overview_pb2.JobGrid) -> list[Column]:
 
 
 def _cell(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell) -> Cell | None:
+    if cell.blocked and cell.state != "waiting":  # an `after` job, which has no run to show
+        link = f"/runs/{cell.blocked_by}" if cell.blocked_by else f"/jobs/{row.job}"
+        return Cell(row.job, column, "blocked", "Blocked", link, is_notable=False)
     if not cell.state:
         return None
-    state = "blocked" if cell.blocked and cell.state == "waiting" else cell.state
+    state = "blocked" if cell.blocked else "upstream_unmet" if cell.upstream_unmet else cell.state
     parts = [_WORDS.get(state, state).replace("_", " ").capitalize()]
     if cell.count > 1 or cell.truncated:
         parts.append(f"{cell.succeeded_count:,} of {cell.count:,}{'+' * cell.truncated} done")

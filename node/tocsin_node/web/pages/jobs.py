@@ -70,7 +70,11 @@ async def job(view: View) -> Response:
     # These are small, and a follower may not have a job that was just created.
     timeline, runs, filling, preview, explanations, grid = await asyncio.gather(
         view.get(times),
-        view.get(run_pb2.ListRunsRequest(parent=name, page_size=RUNS_SHOWN, with_archived=True)),
+        view.get(
+            run_pb2.ListRunsRequest(
+                parent=name, page_size=RUNS_SHOWN, with_archived=True, with_small_payloads=True
+            )
+        ),
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),

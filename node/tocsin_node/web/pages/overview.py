@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 from starlette.responses import RedirectResponse, Response
 
-from tocsin.v1 import overview_pb2
+from tocsin.v1 import overview_pb2, worker_pb2
 from tocsin_node.web.pages import attention
-from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers, serving_workers
+from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers
 from tocsin_node.web.pages.view import View
 
 BAR_MINUTES = 15
@@ -20,9 +20,9 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, workers, alarms, stalls, groups, undone = await asyncio.gather(
+    summary, fleet, alarms, stalls, groups, undone = await asyncio.gather(
         view.scan(request),
-        list_workers(view),
+        list_workers(view, worker_pb2.ListWorkersRequest(page_size=1)),
         _alarms(view),
         list_stalls(view, request.parent),
         list_stalls(view, request.parent, notifications=True),
@@ -36,8 +36,10 @@ async def overview(view: View) -> Response:
         if group.stall.kind == "no_sender"
         and group.job_count >= summary.queue_jobs.get(group.stall.subject, 0)
     }
-    needed = set() if view.stale else {*summary.queue_jobs, *summary.queue_waiting}
-    served = serving_workers(workers).keys()
+    needed = (
+        set() if view.stale or fleet.returning else {*summary.queue_jobs, *summary.queue_waiting}
+    )
+    served = set(fleet.counts.queues)
     unserved = sorted(
         needed - served - reported,
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
@@ -47,6 +49,7 @@ async def overview(view: View) -> Response:
         "overview",
         summary=summary,
         unserved=unserved,
+        returning=fleet.returning,
         alarms=alarms,
         listed=listed,
         unheard=unheard,

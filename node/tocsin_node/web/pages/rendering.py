@@ -17,6 +17,7 @@ from markupsafe import Markup
 
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
+from tocsin._specs.job_words import input_words
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
@@ -111,6 +112,11 @@ def _pretty(content: bytes) -> str:
         return content.decode(errors="replace")
 
 
+def _arguments(run: Any) -> str:
+    """A handler's arguments. A delivery's payload is its destination, which may hold a secret."""
+    return "" if run.HasField("event") else input_words(run.handler, run.payload).get("args", "")
+
+
 def _axis_top(values: Iterable[float], least: float) -> float:
     """A round number for the top of a chart, whose half is round too."""
     highest = max([least, *values])
@@ -142,6 +148,7 @@ TEMPLATES.filters.update(
     output=render,
     last_line=last_line,
     shorten=shorten,
+    arguments=_arguments,
     params_text=params_text,
     scheduled=lambda run: run.nominal_time if run.HasField("nominal_time") else run.due_time,
     axis_top=_axis_top,

@@ -40,6 +40,7 @@ async def _find(view: View, terms: list[str]) -> object:
             filter=" ".join([*terms, *more]),
             page_size=PAGE_SIZE,
             page_token=view.query("page"),
+            with_small_payloads=True,
             with_archived=True,
         )
         return await view.scan(request)
@@ -66,8 +67,14 @@ async def run(view: View) -> Response:
     selected = by_token.get(view.number("attempt")) or by_token.get(max(by_token, default=0))
     # A delivery's payload is its destination, which may hold a secret.
     work = {} if found.HasField("event") else input_words(found.handler, found.payload)
+    try:
+        new_time, problem = view.instant("due"), ""
+    except InvalidArgument as error:
+        new_time, problem = None, str(error)
     return view.render(
         "run",
+        new_time=new_time,
+        problem=problem,
         run=found,
         is_deferred=found.deferred or _older_messages.is_deferred(found.state_reason),
         key_term=key_term(found.key),

@@ -40,7 +40,8 @@ class View:
         self.now = datetime.now(UTC)
         self.zone: tzinfo = UTC
         with contextlib.suppress(ValueError, OSError):
-            self.zone = known_zone(unquote(request.cookies.get("tocsin_zone", "UTC")))
+            default = request.cookies.get("tocsin_browser_zone", "UTC")
+            self.zone = known_zone(unquote(request.cookies.get("tocsin_zone", default)))
 
     @property
     def name(self) -> str:

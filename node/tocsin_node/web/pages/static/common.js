@@ -17,6 +17,8 @@ export function debounced(action) {
   };
 }
 
+export const getCookie = (name) => document.cookie.match(`(?:^|; )tocsin_${name}=([^;]*)`)?.[1];
+
 export function setCookie(name, value, seconds = 365 * 86400) {
   document.cookie = `tocsin_${name}=${encodeURIComponent(value)}; path=/; max-age=${seconds}; samesite=lax`;
 }

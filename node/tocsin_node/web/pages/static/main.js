@@ -1,11 +1,17 @@
 import "./actions.js";
-import { $, on, post, setCookie, toast } from "./common.js";
+import { $, getCookie, on, post, setCookie, toast } from "./common.js";
 import { startEditor } from "./editor.js";
 import { refresh } from "./live.js";
 import { startLog } from "./log.js";
 import { startLogin } from "./login.js";
 import { startTokens } from "./tokens.js";
 import { startTrigger } from "./trigger.js";
+
+// Pages use the browser's zone until the user chooses one. The first page was rendered without it.
+const browserZone = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
+const knownZone = getCookie("browser_zone") ?? "UTC";
+setCookie("browser_zone", browserZone);
+if ($("#zone") && !getCookie("zone") && (getCookie("browser_zone") ?? "UTC") !== knownZone) location.reload();
 
 if ($("#login")) startLogin($("#login"));
 if ($("#editor")) startEditor($("#editor"));
@@ -16,7 +22,7 @@ if ($("#token-dialog")) startTokens($("#token-dialog"));
 function listZones(field) {
   const list = field.list ?? field;
   if (list.options.length > 1) return;
-  const zones = new Set(["UTC", Intl.DateTimeFormat().resolvedOptions().timeZone, ...Intl.supportedValuesOf("timeZone")]);
+  const zones = new Set(["UTC", browserZone, ...Intl.supportedValuesOf("timeZone")]);
   zones.delete(list.value);
   list.append(...[...zones].map((zone) => new Option(zone)));
 }

@@ -1,0 +1,26 @@
+"""Lists tell triggered runs apart."""
+
+from tests.web.test_stalls import page, web  # noqa: F401
+from tocsin import Job
+
+# ruff: noqa: F811
+
+
+async def test_rows_show_the_id_and_to_operators_the_arguments(web):
+    await web.client.create_job(Job(name="red/remind", handler="h", queue="red"))
+    for name, customer in ("booking-1", "<b>acme"), ("booking-2", "large" * 1000):
+        args = {"customer": customer}
+        await web.client.trigger("red/remind", delay="1d", request_id=name, args=args)
+    viewer = await web.teams.user("viewer:red")
+    for path in "/runs", "/jobs/red/remind":
+        text = (await web.http(path)).content.decode()
+        assert ">manual-booking-1<" in text
+        assert "&lt;b&gt;acme" in text
+        assert "largelarge" not in text
+        text = (await web.http(path, token=viewer.secret)).content.decode()
+        assert ">manual-booking-1<" in text
+        assert "acme" not in text
+    assert "acme" in await page(web, "/runs/red/remind/manual-booking-1?move=1&due=never")
+    assert "will be due in" in await page(
+        web, "/runs/red/remind/manual-booking-1?move=1&due=2999-01-01"
+    )
