@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from tocsin._transport import discovery
+from tocsin._transport.addresses import split_address
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
@@ -240,7 +241,12 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     server.admission.busy = lambda: monitor.busy
     files = open_files.OpenFiles(server.node.id)
     server.group.replica.alarms.add("open_files", files.alarms)
+    server.group.replica.alarms.add("connections", server.handshakes.alarms)
+    _, port = split_address(server.node.listen_address("api"))
     return [
+        keep_running(
+            lambda: server.handshakes.limit(port, lambda: monitor.busy), "limiting handshakes"
+        ),
         keep_running(files.watch, "counting open files"),
         keep_running(monitor.run, "monitoring the event loop"),
         keep_running(

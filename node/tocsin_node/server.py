@@ -38,6 +38,7 @@ from tocsin_node.raft.engine import (
 )
 from tocsin_node.replica import Replica
 from tocsin_node.runtime import open_files
+from tocsin_node.runtime.handshakes import Handshakes
 from tocsin_node.runtime.listening import ALL_INTERFACES
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
@@ -114,6 +115,7 @@ class Server:
             make_engine=make_engine,
             zones=zones,
         )
+        self.handshakes = Handshakes(node_id, group.replica.clock.elapsed_ms)
         self._forwarder = Forwarder(group.leadership, dial)
         procedures = Procedures()
         self._peers = GrpcPeers(group, self._forwarder, procedures)
@@ -277,14 +279,17 @@ class Server:
             if self.config.auth is None:
                 port = server.add_insecure_port(address)
             else:
-                port = server.add_secure_port(address, _server_credentials(certificates))
+                credentials = _server_credentials(certificates, self.handshakes.count)
+                port = server.add_secure_port(address, credentials)
         except RuntimeError:
             port = 0  # older grpc releases return 0 instead of raising
         if not port:
             raise _address_in_use(self.node.id, address)
 
 
-def _server_credentials(certificates: NodeCertificates) -> grpc.ServerCredentials:
+def _server_credentials(
+    certificates: NodeCertificates, on_handshake: Callable[[], None]
+) -> grpc.ServerCredentials:
     """TLS credentials that follow reloads. Established connections are not affected."""
     serving = certificates.current.pem
 
@@ -293,6 +298,7 @@ def _server_credentials(certificates: NodeCertificates) -> grpc.ServerCredential
 
     def before_handshake() -> Any:
         nonlocal serving
+        on_handshake()
         previous, serving = serving, certificates.current.pem
         return None if serving is previous else configuration()
 

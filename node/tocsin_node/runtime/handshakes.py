@@ -1,0 +1,119 @@
+"""Limits the rate of TLS handshakes on the API port to what the node can finish.
+
+gRPC starts a handshake for every connection. When thousands arrive at once, each takes longer than
+its caller waits, all dial again, and none ever succeeds. gRPC cannot limit this, and filtering
+needs privileges. So the node adds "sinks" to the port: listening sockets that never accept. Linux
+spreads new connections evenly over a port's listeners (SO_REUSEPORT), and ignores those for a full
+one at almost no cost. Their callers try again. Established connections are not affected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import sys
+from collections.abc import Callable, Iterator
+
+BURST = 300  # handshakes that may be ahead of the rate
+IDLE_PER_S = 500  # the rate falls from this as the event loop gets busy
+BUSY_PER_S = 20
+HALVING = 10  # each time the excess grows by this, half as many connections get through
+HALVINGS_MAX = 6
+STEP_S = 0.1
+ALARM_AFTER_MS = 10_000
+CALM_AFTER_MS = 5_000
+
+
+class Handshakes:
+    """Counts one node's handshakes, and turns connections away while there are too many."""
+
+    def __init__(self, node_id: str, elapsed_ms: Callable[[], int]) -> None:
+        self._node_id, self._elapsed_ms = node_id, elapsed_ms
+        self._begun = self._seen = 0
+        self._ahead = 0.0
+        self._step_ms = self._since_ms = self._until_ms = elapsed_ms()
+
+    def count(self) -> None:
+        """Records a handshake. gRPC's threads call this one at a time."""
+        self._begun += 1
+
+    async def limit(self, port: int, busy: Callable[[], float]) -> None:
+        """Runs until cancelled. `busy` returns the share of its time that the event loop works."""
+        ports = [Sinks(each) for each in listeners(port)]
+        try:
+            while True:
+                await asyncio.sleep(STEP_S)
+                wanted = self.sinks_wanted(busy())
+                for sinks in ports:
+                    sinks.resize(wanted)
+        finally:
+            for sinks in ports:
+                sinks.resize(0)
+
+    def sinks_wanted(self, busy: float) -> int:
+        """How many connections to turn away for each one that gets through."""
+        now_ms, begun = self._elapsed_ms(), self._begun
+        allowed = max(BUSY_PER_S, IDLE_PER_S * (1 - busy)) * (now_ms - self._step_ms) / 1_000
+        ahead = self._ahead + begun - self._seen - allowed
+        self._ahead = min(max(0, ahead), BURST + HALVING * HALVINGS_MAX)
+        self._step_ms, self._seen = now_ms, begun
+        if wanted := int(2 ** (max(0, self._ahead - BURST) / HALVING)) - 1:
+            if now_ms >= self._until_ms:
+                self._since_ms = now_ms
+            self._until_ms = now_ms + CALM_AFTER_MS
+        return wanted
+
+    def alarms(self) -> list[str]:
+        if not self._since_ms + ALARM_AFTER_MS <= self._elapsed_ms() < self._until_ms:
+            return []
+        return [
+            f"node {self._node_id} gets more new connections than it can accept, so workers and "
+            "clients take longer to connect; if this lasts, upgrade workers of release 0.4.0 or "
+            "older, reuse clients, or add CPU to the nodes"
+        ]
+
+
+class Sinks:
+    """The sockets that share new connections with one listener."""
+
+    def __init__(self, listener: socket.socket) -> None:
+        # Set only after binding, so that a second node still cannot take the port.
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        self._family, self._address = listener.family, listener.getsockname()
+        self._is_dual = listener.family == socket.AF_INET6 and not listener.getsockopt(
+            socket.IPPROTO_IPV6, socket.IPV6_V6ONLY
+        )
+        self._open: list[socket.socket] = []
+
+    def resize(self, count: int) -> None:
+        while len(self._open) > count:
+            self._open.pop().close()
+        with contextlib.suppress(OSError):  # out of files, so no connection is accepted anyway
+            while len(self._open) < count:
+                sink = socket.create_server(
+                    self._address,
+                    family=self._family,
+                    backlog=0,
+                    reuse_port=True,
+                    dualstack_ipv6=self._is_dual,
+                )
+                self._open.append(sink)
+
+
+def listeners(port: int) -> Iterator[socket.socket]:
+    """Lends this process's sockets that listen on a TCP port. Only Linux shares a port evenly."""
+    with contextlib.suppress(FileNotFoundError):
+        for name in os.listdir("/proc/self/fd") if sys.platform == "linux" else ():
+            with contextlib.suppress(OSError):  # not a socket, or closed meanwhile
+                found = socket.socket(fileno=int(name))
+                try:
+                    if (
+                        found.family in (socket.AF_INET, socket.AF_INET6)
+                        and found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+                        and found.getsockname()[1] == port
+                    ):
+                        yield found
+                finally:
+                    found.detach()
