@@ -30,6 +30,17 @@ _TLS.check_hostname, _TLS.verify_mode = False, ssl.CERT_NONE
 _TLS.set_alpn_protocols(["h2"])
 _TLS.set_ecdh_curve("prime256v1")  # the default can be a curve that costs both sides much more
 _HEAD = struct.Struct(">IBI")
+_one_per_turn = asyncio.Lock()
+
+
+async def spare_time() -> None:
+    """Delays a dial or search only while this process is short of CPU.
+
+    Real workers have their own machines. If these delayed each other's frames, they would time out
+    whatever the nodes did.
+    """
+    async with _one_per_turn:
+        await asyncio.sleep(0)
 
 
 def _frame(kind: int, flags: int, stream: int, body: bytes = b"") -> bytes:

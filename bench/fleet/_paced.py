@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import random
+
 from bench.fleet._link import Link
-from bench.fleet._scripted import BEAT_S, LOOK_UP_S, SILENCE_S, Scripted, seconds
+from bench.fleet._scripted import BEAT_S, LOOK_UP_S, SILENCE_S, SUSPECT_S, Scripted, seconds
 from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
+from tocsin.worker._connection import FIRST_TURN_MAX, SLOW_DIALS_MAX
 
 DIALS_PER_RETURN = 4
 CROWDED_S = 10.0
@@ -15,6 +18,7 @@ class Paced(Scripted):
     ping_s = 120.0
     _pace: worker_pb2.Pace | None = None
     _failed_dials = 0
+    _slow_dials: int | None = 0
 
     async def run(self) -> None:
         self._hello.reads_pace = True
@@ -27,9 +31,12 @@ class Paced(Scripted):
         return seconds(self._pace.return_after) if self._is_resting() else 0.0
 
     def _is_in_crowd(self) -> bool:
+        if self._slow_dials is not None:
+            return self._slow_dials >= SLOW_DIALS_MAX
         return self._pace is not None and seconds(self._pace.return_after) > 0
 
     def _expect_first_frame(self) -> None:
+        self._dialled_s = self._loop.time()
         if self._is_in_crowd():
             self._after(CROWDED_S, self._give_up)
         else:
@@ -40,6 +47,13 @@ class Paced(Scripted):
             await super()._find_successor(silent)
 
     def _pause_s(self, failure: Failure, pause_s: float) -> float:
+        is_slow = self._loop.time() - self._dialled_s >= SUSPECT_S
+        if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):
+            self._slow_dials += 1
+            if self._is_in_crowd():
+                for address in list(self._links):
+                    self._retire(address)
+                return random.uniform(pause_s, min(self._slow_dials**2, FIRST_TURN_MAX))
         self._failed_dials = 0 if self._is_welcomed else self._failed_dials + 1
         is_direct = failure.metadata.get("leader_id") == "direct"
         has_waited = self._is_welcomed and (failure.code == "DEADLINE_EXCEEDED" or is_direct)
@@ -53,7 +67,7 @@ class Paced(Scripted):
         return super()._pause_s(failure, pause_s)
 
     def _look_up(self) -> None:
-        if self._pace is None:
+        if self._pace is None and not self._is_in_crowd():
             super()._look_up()
 
     def _take(self, frame: worker_pb2.SessionResponse) -> None:
@@ -67,6 +81,7 @@ class Paced(Scripted):
     def _follow(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
         if self._pace is not None and not answer.HasField("pace"):
             self._after(LOOK_UP_S, self._look_up)
+        self._slow_dials = None
         self._pace = answer.pace if answer.HasField("pace") else None
         self._hello.fleet_return.CopyFrom(answer.pace.fleet_return)
         if self._pace is not None:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from google.rpc import error_details_pb2
 
-from bench.fleet._link import Call, Link, counts, headers
+from bench.fleet._link import Call, Link, counts, headers, spare_time
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import cluster_pb2, worker_pb2
 
@@ -53,6 +53,7 @@ class Scripted:
         retry, avoid = Retry(), ""
         self._after(LOOK_UP_S, self._look_up)
         while True:
+            await spare_time()
             failure = await self._session(await self._choose(avoid))
             if self._is_welcomed:
                 self._left_s = self._loop.time()
@@ -105,9 +106,11 @@ class Scripted:
                 return self._leader
             if self._informant:
                 return self._informant
-        self._turn += 1
-        usable = [each for each in self._endpoints if each not in (avoid, self._silent)]
-        return usable[self._turn % len(usable)] if usable else self._endpoints[0]
+        for _ in self._endpoints:
+            self._turn = (self._turn + 1) % len(self._endpoints)
+            if self._endpoints[self._turn] not in (avoid, self._silent):
+                break
+        return self._endpoints[self._turn]
 
     def _take_hint(self, failure: Failure) -> str:
         now, link = self._loop.time(), self._link(failure.address)
@@ -212,7 +215,8 @@ class Scripted:
         self._stop_suspecting()
         self._cancel(self._beat)
         counts["connected"] -= self._is_welcomed
-        counts["dropped"] += self._is_welcomed
+        leaves_relay = failure.metadata.get("leader_id") == "direct"
+        counts["moved" if leaves_relay else "dropped"] += self._is_welcomed
         return failure
 
     def _expect_first_frame(self) -> None:

@@ -74,7 +74,8 @@ class Fleet:
             raise RuntimeError(f"{name} exited: {scratch.tail(name)}")
         return sum((_counts.read(scratch.folder / f"{n}.counts") for n in self.names), Counter())
 
-    async def connected(self, patience_s: float = 180.0) -> Fleet:
+    async def connected(self) -> Fleet:
+        patience_s = 180 + self.size / 50
         what = f"{self.size} workers are connected"
         await until(what, lambda: self.counts()["connected"] == self.size, patience_s)
         return self

@@ -243,10 +243,10 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     server.group.replica.alarms.add("open_files", files.alarms)
     server.group.replica.alarms.add("connections", server.handshakes.alarms)
     _, port = split_address(server.node.listen_address("api"))
+    returns = server.group.dispatcher.sessions.returns
+    limit = partial(server.handshakes.limit, port, lambda: monitor.busy, returns.expect_unknown)
     return [
-        keep_running(
-            lambda: server.handshakes.limit(port, lambda: monitor.busy), "limiting handshakes"
-        ),
+        keep_running(limit, "limiting handshakes"),
         keep_running(files.watch, "counting open files"),
         keep_running(monitor.run, "monitoring the event loop"),
         keep_running(

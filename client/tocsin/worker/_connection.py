@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -27,6 +28,9 @@ SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialle
 TICK = 0.25
 RESTING_TICK = 30.0  # replaces TICK in a paced session that has nothing to do
 DIALS_PER_TURN = 4  # after this many failed dials, an idle paced worker waits for its turn again
+# A worker that has never had a session assumes a crowd after this many slow dials, and backs off.
+SLOW_DIALS_MAX = 2
+FIRST_TURN_MAX = 30.0  # seconds
 # The longest pause between dials just after a stream has ended. Reconnecting quickly lets a new
 # leader confirm the leases that the worker was just assigned.
 URGENT_PAUSE_MAX = 0.2
@@ -71,6 +75,8 @@ class Connection:
         self._watch = asyncio.Event()  # wakes `watch_silence`
         self._awaits_turn = False
         self._dials_left = 0  # before the next wait for this worker's turn
+        self._dial_time = clock()
+        self._slow_dials: int | None = 0  # None from the first session on
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
@@ -130,6 +136,8 @@ class Connection:
 
         Each search for a leader, and each dial that times out, costs new TLS handshakes.
         """
+        if self._slow_dials is not None:
+            return self._slow_dials >= SLOW_DIALS_MAX
         has_turn = self.pace is not None and self.pace.return_after > 0
         return has_turn and all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
 
@@ -137,11 +145,12 @@ class Connection:
         """Closes the channels of a worker that now waits for its turn, or gRPC would redial."""
         if self._awaits_turn:
             self._awaits_turn = False
+            self._pool.stop_polling()
             await self._pool.close_unused()
 
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
-        self._welcomed = False
+        self._welcomed, self._dial_time = False, self._clock()
         if self._next_pool is not None:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
@@ -173,7 +182,7 @@ class Connection:
         if first.welcome.shard != self._shard:
             stream.cancel()
             return stream.failure("UNAVAILABLE", f"the node is in shard {first.welcome.shard}")
-        self._welcomed = True
+        self._welcomed, self._slow_dials = True, None
         self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
         if first.welcome.host_refusal:
@@ -183,6 +192,7 @@ class Connection:
                 first.welcome.host_refusal,
             )
         self.heard()
+        self.follow(self.pace)  # undoes `stop_polling`
         self._dials_left = 0
         if self._pool.leader is None and not (self._is_pinned and self._relayed_to):
             self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node], stream.node)
@@ -223,6 +233,13 @@ class Connection:
                 log.warning("shard %d rejects this worker: %s", self._shard, failure.summary())
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again)
+        is_slow = self._clock() - self._dial_time >= SUSPECT_AFTER
+        if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):
+            self._slow_dials += 1
+            if self._is_in_crowd():
+                self._awaits_turn = True
+                longest = min(self._slow_dials**2, FIRST_TURN_MAX)
+                return random.uniform(again.pause, longest)  # noqa: S311 - jitter
         if self._turn() and failure.reason != "OVERLOADED":
             self._dials_left -= 1
             if self._dials_left <= 0:

@@ -16,12 +16,16 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 
-BURST = 300  # handshakes that may be ahead of the rate
+BURST = 100  # handshakes that may be ahead of the rate
 IDLE_PER_S = 500  # the rate falls from this as the event loop gets busy
-BUSY_PER_S = 20
+BUSY_PER_S = 10
+# While most are turned away, those that get through need prompt answers, or they dial again too.
+CROWDED_BUSY_MAX = 0.6
 HALVING = 10  # each time the excess grows by this, half as many connections get through
-HALVINGS_MAX = 6
+HALVINGS_MAX = 7
+REOPENING = 1  # the most that the excess falls in a step, because a crowd may be waiting
 STEP_S = 0.1
+LATE_S = 0.02  # a step that is this late shows a fully busy loop
 ALARM_AFTER_MS = 10_000
 CALM_AFTER_MS = 5_000
 
@@ -39,8 +43,15 @@ class Handshakes:
         """Records a handshake. gRPC's threads call this one at a time."""
         self._begun += 1
 
-    async def limit(self, port: int, busy: Callable[[], float]) -> None:
-        """Runs until cancelled. `busy` returns the share of its time that the event loop works."""
+    async def limit(
+        self, port: int, busy: Callable[[], float], on_alarm: Callable[[], None]
+    ) -> None:
+        """Runs until cancelled.
+
+        Args:
+            busy: returns the recent share of its time that the event loop was not idle.
+            on_alarm: called repeatedly while the alarm lasts.
+        """
         ports = [Sinks(each) for each in listeners(port)]
         try:
             while True:
@@ -48,6 +59,8 @@ class Handshakes:
                 wanted = self.sinks_wanted(busy())
                 for sinks in ports:
                     sinks.resize(wanted)
+                if self.alarms():
+                    on_alarm()
         finally:
             for sinks in ports:
                 sinks.resize(0)
@@ -55,8 +68,12 @@ class Handshakes:
     def sinks_wanted(self, busy: float) -> int:
         """How many connections to turn away for each one that gets through."""
         now_ms, begun = self._elapsed_ms(), self._begun
-        allowed = max(BUSY_PER_S, IDLE_PER_S * (1 - busy)) * (now_ms - self._step_ms) / 1_000
-        ahead = self._ahead + begun - self._seen - allowed
+        step_s = (now_ms - self._step_ms) / 1_000
+        busy = max(busy, (step_s - STEP_S) / LATE_S)  # `busy` is slow, and omits waits for the GIL
+        if self._ahead > BURST + 2 * HALVING:
+            busy /= CROWDED_BUSY_MAX
+        change = begun - self._seen - max(BUSY_PER_S, IDLE_PER_S * (1 - busy)) * step_s
+        ahead = self._ahead + (max(change, -REOPENING) if self._ahead > BURST else change)
         self._ahead = min(max(0, ahead), BURST + HALVING * HALVINGS_MAX)
         self._step_ms, self._seen = now_ms, begun
         if wanted := int(2 ** (max(0, self._ahead - BURST) / HALVING)) - 1:

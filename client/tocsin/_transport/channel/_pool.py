@@ -442,6 +442,10 @@ class Pool:
         """Polls for members only until their list has this version. None polls indefinitely."""
         self._current_index = index
 
+    def stop_polling(self) -> None:
+        """Does not poll for members until the next `follow_members`."""
+        self._current_index = self._members_index
+
     async def _poll_members(self) -> None:
         if self._current_index != self._members_index:
             await self.discover()

@@ -1,0 +1,132 @@
+"""A node turns away a flood of new connections, serves the established ones, and recovers."""
+
+import asyncio
+import contextlib
+import socket
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.cluster import ProcessCluster
+from tocsin._transport import credentials
+from tocsin._transport.addresses import split_address
+from tocsin_node.leader.dispatch.returns import Returns
+from tocsin_node.runtime.handshakes import Handshakes, Sinks, listeners
+from tocsin_node.runtime.listening import listen
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.verify.scratch import Scratch
+
+linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares a port evenly")
+NODE = """
+from tocsin_node.__main__ import main
+from tocsin_node.runtime import handshakes
+handshakes.IDLE_PER_S = handshakes.BUSY_PER_S = 5
+handshakes.HALVING = 2
+handshakes.ALARM_AFTER_MS = handshakes.CALM_AFTER_MS = 500
+main()
+"""
+
+
+class Port:
+    """A limited port on virtual time."""
+
+    def __init__(self):
+        self.now_ms = self.sinks = self.passing = 0
+        self.handshakes = Handshakes("n1", lambda: self.now_ms)
+
+    def offer(self, per_s, seconds, *, busy=0.0, step_ms=100):
+        """Returns how many connections per second get through."""
+        accepted = 0
+        for _ in range(seconds * 1_000 // step_ms):
+            self.now_ms += step_ms
+            count, self.passing = divmod(self.passing + per_s * step_ms / 1e3 / (self.sinks + 1), 1)
+            for _ in range(int(count)):
+                self.handshakes.count()
+            accepted += count
+            self.sinks = self.handshakes.sinks_wanted(busy)
+        return accepted / seconds
+
+
+@pytest.mark.parametrize(("per_s", "seconds", "busy"), [(450, 60, 0), (10, 60, 1), (100, 1, 1)])
+def test_a_bearable_rate_is_not_limited(per_s, seconds, busy):
+    port = Port()
+    assert port.offer(per_s, seconds, busy=busy) == per_s
+    assert (port.sinks, port.handshakes.alarms()) == (0, [])
+
+
+@pytest.mark.parametrize("load", [{"busy": 1}, {"step_ms": 125}])
+def test_a_busy_or_late_loop_lets_a_few_through_until_the_flood_ends(load):
+    port = Port()
+    port.offer(1_000, 9, **load)
+    assert port.handshakes.alarms() == []
+    assert port.offer(1_000, 60, **load) == pytest.approx(10, abs=1)
+    assert len(port.handshakes.alarms()) == 1
+    assert port.offer(1_000, 1) < 20  # one idle moment does not let the crowd in
+    port.offer(0, 12)
+    assert (port.sinks, port.handshakes.alarms()) == (0, [])
+
+
+def test_no_host_is_missing_while_it_may_have_been_turned_away():
+    clock = SimpleNamespace(elapsed_ms=lambda: 0)
+    returns = Returns(clock)
+    assert not returns.awaits_host("queue", "host")
+    returns.expect_unknown()
+    clock.elapsed_ms = lambda: 99_000
+    assert returns.awaits_host("queue", "host")
+    clock.elapsed_ms = lambda: 100_000
+    assert not returns.awaits_host("queue", "host")
+
+
+async def connects(address, within_s):
+    with socket.socket() as client, contextlib.suppress(TimeoutError, ConnectionResetError):
+        client.setblocking(False)
+        async with asyncio.timeout(within_s):
+            await asyncio.get_running_loop().sock_connect(client, address)
+        return True
+    return False
+
+
+@linux
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::]"])
+async def test_sinks_take_their_share_and_keep_the_port_exclusive(host):
+    async def connected(within_s):
+        dials = (connects(("127.0.0.1", port), within_s) for _ in range(200))
+        return sum(await asyncio.gather(*dials))
+
+    (port,) = free_ports(1)
+    with listen(f"{host}:{port}", backlog=500):
+        (sinks,) = map(Sinks, listeners(port))
+        sinks.resize(7)
+        assert await connected(0.5) < 100
+        with pytest.raises(OSError, match="in use"):
+            listen(f"{host}:{port}")
+        sinks.resize(0)
+        assert await connected(30) == 200
+
+
+@linux
+async def test_a_flood_raises_an_alarm_and_spares_established_connections(tmp_path):
+    scratch = Scratch(tmp_path, ["n1"], "", secured=True)
+    cluster = ProcessCluster(scratch)
+    address = split_address(credentials.read(scratch.credentials).endpoints["n1"])
+    scratch.start("n1", ["-c", NODE, "--node", "n1", "-c", str(scratch.config), "--new-cluster"])
+
+    async def is_calm():
+        return not any("new connections" in each for each in (await client.cluster_status()).alarms)
+
+    async def turns_away():
+        connected = await asyncio.gather(*(connects(address, 0.3) for _ in range(100)))
+        return sum(connected) < 50 and not await is_calm()
+
+    try:
+        async with cluster.client() as client:
+            await cluster.leader(client)
+            assert await is_calm()
+            await cluster.until("most connections are turned away", turns_away)
+            await client.apply_job("during", handler="work")
+            await cluster.until("the alarm ends", is_calm)
+        async with cluster.client() as newcomer:
+            assert (await newcomer.get_job("during")).handler == "work"
+    finally:
+        scratch.stop()
