@@ -67,14 +67,15 @@ def test_a_busy_or_late_loop_lets_a_few_through_until_the_flood_ends(load):
     assert (port.sinks, port.handshakes.alarms()) == (0, [])
 
 
-def test_no_host_is_missing_while_it_may_have_been_turned_away():
+@pytest.mark.parametrize(("lasted_ms", "allowed_ms"), [(0, 10_000), (600_000, 100_000)])
+def test_no_host_is_missing_while_it_may_have_been_turned_away(lasted_ms, allowed_ms):
     clock = SimpleNamespace(elapsed_ms=lambda: 0)
     returns = Returns(clock)
     assert not returns.awaits_host("queue", "host")
-    returns.expect_unknown()
-    clock.elapsed_ms = lambda: 99_000
+    returns.expect_unknown(lasted_ms)
+    clock.elapsed_ms = lambda: allowed_ms - 1
     assert returns.awaits_host("queue", "host")
-    clock.elapsed_ms = lambda: 100_000
+    clock.elapsed_ms = lambda: allowed_ms
     assert not returns.awaits_host("queue", "host")
 
 

@@ -44,13 +44,13 @@ class Handshakes:
         self._begun += 1
 
     async def limit(
-        self, port: int, busy: Callable[[], float], on_alarm: Callable[[], None]
+        self, port: int, busy: Callable[[], float], on_flood: Callable[[int], None]
     ) -> None:
         """Runs until cancelled.
 
         Args:
             busy: returns the recent share of its time that the event loop was not idle.
-            on_alarm: called repeatedly while the alarm lasts.
+            on_flood: called repeatedly during a flood, with the milliseconds since it began.
         """
         ports = [Sinks(each) for each in listeners(port)]
         try:
@@ -59,8 +59,8 @@ class Handshakes:
                 wanted = self.sinks_wanted(busy())
                 for sinks in ports:
                     sinks.resize(wanted)
-                if self.alarms():
-                    on_alarm()
+                if wanted:
+                    on_flood(self._step_ms - self._since_ms)
         finally:
             for sinks in ports:
                 sinks.resize(0)

@@ -41,9 +41,10 @@ class Returns:
         until_ms = self._begun_ms + min(within_ms, FLEET_RETURN_MS_MAX)
         self._fleet_until_ms = max(self._fleet_until_ms, until_ms)
 
-    def expect_unknown(self) -> None:
-        """Records that connections are being turned away, so any worker may be waiting."""
-        self._fleet_until_ms = self._clock.elapsed_ms() + FLEET_RETURN_MS_MAX
+    def expect_unknown(self, lasted_ms: int) -> None:
+        """Allows for workers whose connections were turned away for this long, and who back off."""
+        until_ms = self._clock.elapsed_ms() + min(CONNECT_MS + 2 * lasted_ms, FLEET_RETURN_MS_MAX)
+        self._fleet_until_ms = max(self._fleet_until_ms, until_ms)
 
     def awaits_fleet(self) -> bool:
         return self._clock.elapsed_ms() < self._fleet_until_ms
