@@ -207,6 +207,17 @@ async def test_the_first_start_takes_in_what_memory_holds(tmp_path):
         assert (await group.archive.coverage("")).runs_since_ms > 0
 
 
+async def test_a_deleted_archive_is_logged_and_begins_again(tmp_path, caplog):
+    config = api.config(tmp_path, more=ON)
+    async with api.running(config) as cluster, working(addresses(cluster)) as (_, execute):
+        results, group = await execute(1), cluster.servers["n1"].group
+        await until(lambda: holds(group, results))
+        assert "deleted or replaced" not in caplog.text
+        config.archive_dir("n1").rename(tmp_path / "trash")
+        await until(lambda: holds(group, results))
+        assert "deleted or replaced" in caplog.text
+
+
 async def test_offboarding_reaches_a_shard_and_empties_the_shared_file(tmp_path):
     async with sharded(tmp_path, more=ON, secured=True) as cluster, cluster.client() as client:
         await cluster.place("team", 1)

@@ -177,6 +177,22 @@ def test_offboarding_removes_definitions_only_if_the_team_had_no_job_left(m, fil
         file.run(removing.offboard, team, mark_ms, 0)
     left = dict(rows(file, "SELECT job, count(*) FROM definitions GROUP BY job"))
     assert left == {"a-b/gone": 2, "a0/gone": 2, "a0/kept": 2, "a/gone": 1, "a/later": 2}
+    # A restore can lose the mark, so the file itself must say what it lacks.
+    since = [coverage(file, m, team).definitions_since_ms for team in ("a", "a0")]
+    assert since == [mark_ms + 1, 0]
+
+
+def test_a_peer_learns_the_owner_of_each_record(m, file):
+    for owner_ms in 0, 5, 7:
+        created, ended = create(m, f"a/j{owner_ms}"), succeed(m, f"a/j{owner_ms}")
+        created.definitions = [replace(each, owner_ms=owner_ms) for each in created.definitions]
+        ended.runs = [replace(each, owners_ms=[owner_ms]) for each in ended.runs]
+        write(file, created, ended)
+    with contextlib.closing(Database()) as peer:
+        for table in "definitions", "runs":
+            cursor = Cursor(0, 0, m.now_ms, table == "runs", file=file.file_id())
+            write(peer, file.run(reading.page, cursor).batch)
+            assert rows(peer, f"SELECT owner_ms FROM {table} ORDER BY job") == [(0,), (5,), (7,)]  # noqa: S608
 
 
 def set_policy(m, name, *queues, **options):

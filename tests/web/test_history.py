@@ -132,7 +132,9 @@ async def test_a_new_owner_reads_nothing_of_the_earlier_one(web):
     assert [word in changes for word in ("public", "secret", "first-owner")] == [True, False, False]
 
 
-async def test_a_bad_deploy_is_found_and_undone(web):
+async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):
+    monkeypatch.setattr("tocsin.cli._suggest.TIMEOUT_S", DEADLINE_S)
+
     def file(command, *jobs):
         return "---\n".join(f"job: blue/{j}\nqueue: blue\ncommand: {command}\n" for j in jobs)
 
@@ -146,6 +148,8 @@ async def test_a_bad_deploy_is_found_and_undone(web):
 
     diff = "updated by deploy\n  - command: good\n  + command: bad <b>\n"
     assert diff in await tocsin(web, "job history blue/edited")
+    assert "tocsin job history blue/pruned" in await tocsin(web, "job get blue/pruned", code=3)
+    assert "job history" not in await tocsin(web, "job get blue/never", code=3)
     assert '"kind": "deleted"' in await tocsin(web, "job history blue/pruned -o json")
     for path in "/jobs/blue/edited", "/jobs/blue/edited/history":
         assert b"<ins>+ command: bad &lt;b&gt;</ins>" in (await web.http(path)).content

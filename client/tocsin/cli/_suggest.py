@@ -25,7 +25,7 @@ _ROLE_IN_DEFAULT = re.compile(r"(viewer|operator|editor):default")
 
 
 def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> None:
-    """Sets the hint of an error about a name, if the caller can see similar names."""
+    """Sets the hint of an error about a name, if the caller can see similar or deleted jobs."""
     if isinstance(error, NotFound) and (missing := _missing(error)):
         kind, name = missing
     elif isinstance(error, NotAllowed) and _ROLE_IN_DEFAULT.fullmatch(
@@ -49,6 +49,10 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
             similar = " or ".join(found[:SUGGESTED_MAX])
             error.hint = f"did you mean {similar}?"
             error.metadata = {**error.metadata, "similar": similar}
+        is_missing_job = kind == "job" and name and name not in names
+        if is_missing_job and any(islice(client.job_history(name, stale_ok=True), 1)):
+            deleted = f"it was deleted: see tocsin job history {name}"
+            error.hint = f"{deleted}; or {error.hint}" if found else deleted
 
 
 def _missing(error: NotFound) -> tuple[str, str] | None:

@@ -123,8 +123,11 @@ class Archive:
         return found
 
     async def refresh(self) -> Contents:
-        self.contents = await self.read(reading.contents)
-        return self.contents
+        found = await self.read(reading.contents)
+        if self.contents.file not in ("", found.file):
+            log.warning("the archive's file was deleted or replaced; filling a new one")
+        self.contents = found
+        return found
 
     async def flush(self, timeout_s: float) -> bool:
         """Waits until the entries that have been applied are written. Returns whether they are."""

@@ -41,7 +41,7 @@ CREATE TABLE spans (shard, incarnation, from_index, to_index, from_ms, to_ms, is
 
 CREATE TABLE runs (
     namespace, job, uid, name, create_ms, create_index, nominal_ms, key, is_child,
-    end_ms, end_index, state, took_ms, shard, restore_ms, is_imported, record
+    end_ms, end_index, state, took_ms, shard, restore_ms, is_imported, owner_ms, record
 );
 CREATE INDEX runs_by_name ON runs (name);
 CREATE INDEX runs_by_job ON runs (job, is_child, create_ms);
@@ -54,7 +54,7 @@ CREATE INDEX runs_by_key ON runs (job, key, create_ms) WHERE key != '';
 -- A definition is in force from time_ms until replaced_ms, which is NULL for a current one.
 CREATE TABLE definitions (
     namespace, job, uid, version, create_ms, time_ms, replaced_ms, principal, action,
-    is_deleted, shard, restore_ms, is_imported, record
+    is_deleted, shard, restore_ms, is_imported, owner_ms, record
 );
 CREATE UNIQUE INDEX definitions_by_job ON definitions (job, time_ms, version);
 CREATE INDEX definitions_by_time ON definitions (time_ms, namespace);

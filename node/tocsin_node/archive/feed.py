@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from tocsin_node.archive import spans
 from tocsin_node.archive.records import BATCH_BYTES, Batch, Definition, RunGroup, Source, Span
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Job, Run
+from tocsin_node.core.access import Offboarding
+from tocsin_node.core.model import Job, Run, namespace_of
 from tocsin_node.core.store.state import Edit, State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
@@ -32,6 +33,7 @@ class Entry(NamedTuple):
     source: Source
     runs: Sequence[Run]
     edits: Iterable[Edit]
+    marks: Mapping[str, Offboarding] = {}  # those of the records' namespaces at that time
     size_bytes: int = 0
     elapsed_ms: int = 0  # when it was buffered
 
@@ -79,16 +81,22 @@ class Feed:
 
     def _append(self, span: Span, runs: Sequence[Run], edits: Sequence[Edit]) -> None:
         size = RECORD_BYTES + _runs_bytes(runs) + sum(map(_edit_bytes, edits))
-        source = source_of(self._replica.state, span.shard)
-        self.entries.append(
-            Entry(span, source, runs, edits, size, self._replica.clock.elapsed_ms())
-        )
+        state, now_ms = self._replica.state, self._replica.clock.elapsed_ms()
+        source, marks = source_of(state, span.shard), _marks(state, runs, edits)
+        self.entries.append(Entry(span, source, runs, edits, marks, size, now_ms))
         self.size_bytes += size
         self.arrived.set()
 
 
 def source_of(state: State, shard: int) -> Source:
     return Source(shard, state.restored.time_ms if state.restored else 0)
+
+
+def _marks(state: State, runs: Sequence[Run], edits: Sequence[Edit]) -> dict[str, Offboarding]:
+    if not (marks := state.access.offboarded):
+        return {}
+    jobs = [run.job for run in runs] + [job.name for edit in edits for job in edit.jobs]
+    return {name: marks[name] for name in map(namespace_of, jobs) if name in marks}
 
 
 def _runs_bytes(runs: Sequence[Run]) -> int:
@@ -124,23 +132,28 @@ async def batches(entries: Sequence[Entry], time_slice: TimeSlice) -> AsyncItera
             else:
                 if not batch.runs or batch.runs[-1].source != entry.source:
                     batch.runs.append(RunGroup(entry.source, []))
-                batch.runs[-1].records.extend(part)
-                size += sum(map(len, part))
+                batch.runs[-1].records.extend(records := list(map(_encode, part)))
+                batch.runs[-1].owners_ms.extend([_owner_ms(entry, run.job) for run in part])
+                size += sum(map(len, records))
             if time_slice.expired():
                 await time_slice.pause()
     batch.spans = spans.merged(entry.span for entry in entries)
     yield batch
 
 
-def _parts(entry: Entry) -> Iterator[Definition | list[bytes]]:
+def _parts(entry: Entry) -> Iterator[Definition | Sequence[Run]]:
     for jobs, before, actor in entry.edits:
         if before is not None:  # It may be older than the archive, or lie in a gap.
-            yield _definition(replace(entry.source, is_imported=True), before)
+            yield _definition(entry, replace(entry.source, is_imported=True), before)
         author = (actor.principal, actor.action) if actor else ()
-        yield from (_definition(entry.source, job, *author) for job in jobs)
+        yield from (_definition(entry, entry.source, job, *author) for job in jobs)
     for start in range(0, len(entry.runs), STEPS_PER_CHECK):
-        yield list(map(_encode, entry.runs[start : start + STEPS_PER_CHECK]))
+        yield entry.runs[start : start + STEPS_PER_CHECK]
 
 
-def _definition(source: Source, job: Job, *author: str) -> Definition:
-    return Definition(source, _encode(job), job.update_time_ms, *author)
+def _definition(entry: Entry, source: Source, job: Job, *author: str) -> Definition:
+    return Definition(source, _encode(job), job.update_time_ms, _owner_ms(entry, job.name), *author)
+
+
+def _owner_ms(entry: Entry, job: str) -> int:
+    return mark.time_ms if entry.marks and (mark := entry.marks.get(namespace_of(job))) else 0

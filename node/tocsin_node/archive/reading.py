@@ -82,7 +82,8 @@ def page(database: Database, cursor: Cursor) -> Page:
     for (restore_ms, is_imported), alike in groupby(rows, lambda row: row[3:5]):
         source = Source(cursor.shard, restore_ms, bool(is_imported))
         if cursor.in_runs:
-            batch.runs.append(RunGroup(source, [row[5] for row in alike]))
+            runs = list(alike)
+            batch.runs.append(RunGroup(source, [row[5] for row in runs], [row[6] for row in runs]))
         else:
             batch.definitions += [Definition(source, *row[5:]) for row in alike]
     if is_cut:
@@ -94,11 +95,12 @@ def page(database: Database, cursor: Cursor) -> Page:
 
 
 _RUNS = """
-SELECT end_ms, namespace, rowid, restore_ms, is_imported, record FROM runs
+SELECT end_ms, namespace, rowid, restore_ms, is_imported, record, owner_ms FROM runs
 WHERE (end_ms, namespace, rowid) > (?, ?, ?) AND end_ms <= ? AND shard = ? ORDER BY 1, 2, 3
 """
 _DEFINITIONS = """
-SELECT time_ms, namespace, rowid, restore_ms, is_imported, record, time_ms, principal, action
+SELECT time_ms, namespace, rowid, restore_ms, is_imported, record,
+    time_ms, owner_ms, principal, action
 FROM definitions
 WHERE (time_ms, namespace, rowid) > (?, ?, ?) AND time_ms <= ? AND shard = ? ORDER BY 1, 2, 3
 """

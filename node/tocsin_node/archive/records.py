@@ -69,15 +69,17 @@ class Source(Record, frozen=True):
     is_imported: bool = False  # from memory, which may have lost outputs, and not from its entry
 
 
-class RunGroup(Record, frozen=True):
+class RunGroup(msgspec.Struct, array_like=True):
     source: Source
     records: list[bytes]  # each an encoded `Run`
+    owners_ms: list[int] = []  # `Access.owner_ms` for each record; empty if all are 0
 
 
 class Definition(Record, frozen=True):
     source: Source
     record: bytes  # an encoded `Job`
     time_ms: int
+    owner_ms: int = 0  # `Access.owner_ms` when it was taken
     principal: str = ""
     action: str = ""
 

@@ -125,4 +125,6 @@ def offboard(database: Database, namespace: str, time_ms: int, skew_ms: int) -> 
         if database.value(kept, *bounds, time_ms + skew_ms):
             return False
         step = f"DELETE FROM definitions WHERE rowid IN ({old} LIMIT {STEP_ROWS})"  # noqa: S608
-        return sql.execute(step, bounds).rowcount == STEP_ROWS
+        if count := sql.execute(step, bounds).rowcount:
+            raise_floor(sql, Floor("definitions", namespace, time_ms))
+        return count == STEP_ROWS

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.archive import feed, removing, spans
 from tocsin_node.archive.archive import Archive
 from tocsin_node.archive.records import Contents, Cursor, Page, Span, Unavailable
+from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import Edit
@@ -44,7 +45,7 @@ class Upkeep:
         self._replica, self._archive, self._members = replica, archive, members
         self._shard = replica.config.shard_id
         self._ask_ms = self._compare_ms = 0  # the elapsed times at which these are next due
-        self._offboarded: dict[str, int] = {}  # the marks that have been applied
+        self._offboarded: dict[str, Offboarding] = {}  # the marks that have been applied
         self._imports_again = False
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -74,8 +75,8 @@ class Upkeep:
         if marks != done and await archive.flush(PAUSE_S):
             marks, skew_ms = dict(marks), self._replica.clock.max_skew_ms
             async for part in TimeSlice(self._replica.clock).parts(marks.items()):
-                for name, time_ms in part:
-                    is_due = done.get(name) != time_ms
+                for name, mark in part:
+                    is_due, time_ms = done.get(name) != mark, mark.time_ms
                     while is_due:
                         is_due = await archive.change(removing.offboard, name, time_ms, skew_ms)
             done.clear()
@@ -124,7 +125,10 @@ class Upkeep:
         async for part in time_slice.parts(list(state.runs.values()), RUNS_AT_ONCE):
             runs += [run for run in part if from_ms <= (run.stage.end_time_ms or -1) <= to_ms]
         entries = [feed.Entry(replace(span, is_imported=True), source, (), ()) for span in new]
-        entries[0] = entries[0]._replace(runs=runs, edits=[Edit(list(state.jobs.values()))])
+        await time_slice.pause()
+        jobs, marks = list(state.jobs.values()), dict(state.access.offboarded)
+        entries[0] = entries[0]._replace(runs=runs, edits=[Edit(jobs)], marks=marks)
+        log.info("the archive is new or has a gap; adding %d runs from memory", len(runs))
         await self._end_missing_jobs()
         await self._archive.write_entries(entries, contents.file)
         await self._archive.refresh()

@@ -87,14 +87,15 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
     repeated.update(name for name, count in Counter(names).items() if count > 1)
     rows = []
     sizes: dict[str, int] = defaultdict(int)
-    for run, record in zip(runs, group.records, strict=True):
+    owners_ms = group.owners_ms or [0] * len(runs)
+    for run, owner_ms, record in zip(runs, owners_ms, group.records, strict=True):
         if gone and (run.job, run.uid) in gone:
             continue
         namespace = run.job.partition("/")[0]
         columns = _columns(bytes(run.origin), bytes(run.stage))
-        rows.append((namespace, run.job, run.uid, run.name, *columns, *source, record))
+        rows.append((namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, record))
         sizes[namespace] += len(record)
-    sql.executemany("INSERT INTO runs VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)", rows)
+    sql.executemany("INSERT INTO runs VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)", rows)
     sql.executemany(
         "INSERT INTO usage VALUES ('runs', ?, ?, 0) "
         "ON CONFLICT (kind, namespace) DO UPDATE SET bytes = bytes + excluded.bytes",
@@ -170,8 +171,8 @@ def _insert_definition(sql: sqlite3.Connection, job: Job, new: Definition) -> No
     identity = namespace_of(job.name), job.name, job.uid, job.version, job.create_time_ms
     change = new.time_ms, new.principal, new.action, job.deleted
     inserted = sql.execute(
-        "INSERT OR IGNORE INTO definitions VALUES (?,?,?,?,?,?,NULL,?,?,?,?,?,?,?)",
-        (*identity, *change, *astuple(new.source), new.record),
+        "INSERT OR IGNORE INTO definitions VALUES (?,?,?,?,?,?,NULL,?,?,?,?,?,?,?,?)",
+        (*identity, *change, *astuple(new.source), new.owner_ms, new.record),
     )
     if not inserted.rowcount:
         return

@@ -95,6 +95,16 @@ class NamespacePolicy(Record, frozen=True):
         return resource.startswith((f"{self.name}/", *self.fence_prefixes))
 
 
+class Offboarding(Record, frozen=True):
+    """When a namespace last lost its policy. The time also identifies its owner since then."""
+
+    namespace: str
+    time_ms: int = 0
+    earlier_ms: int = 0  # what `time_ms` becomes if this is undone
+    team: bytes = b""  # a digest of who had a role in it; empty if this cannot be undone
+    undone_ms: int | None = None  # the time of the last offboarding that was undone
+
+
 class Binding(Record, frozen=True):
     """A single sign-on rule: an issuer's ID tokens that meet all conditions get these roles."""
 

@@ -8,11 +8,19 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas, shares
-from tocsin_node.core.access import GROUP, Binding, NamespacePolicy, Principal, Token, team_of
+from tocsin_node.core.access import (
+    GROUP,
+    Binding,
+    NamespacePolicy,
+    Offboarding,
+    Principal,
+    Token,
+    team_of,
+)
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import all_namespaces, checks, teams
+from tocsin_node.core.rules import all_namespaces, checks, offboarding, teams
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
@@ -31,7 +39,7 @@ class Change(NamedTuple):
     """One record that an `ApplyAccess` command adds, changes or removes, with text for users."""
 
     text: str
-    record: Principal | NamespacePolicy | Token | Binding
+    record: Principal | NamespacePolicy | Token | Binding | Offboarding
     removed: bool = False
 
 
@@ -56,7 +64,8 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
                 and record.id not in access.tokens
             ):
                 access.token_uses[record.id] = 0
-    policies = [access.policy(r.name) for _, r, _ in changes if isinstance(r, NamespacePolicy)]
+    if state.schema >= schemas.ARCHIVE:
+        offboarding.mark_emptied(state, changes, RECORDS_MAX)
     for _, record, removed in changes:
         if isinstance(record, Binding):
             access.sign_ins.remove_binding(record.name)
@@ -70,24 +79,9 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
             del access.namespaces[record.name]
         if isinstance(record, NamespacePolicy):
             state.changed_gates[ScopeKind.NAMESPACE, record.name] = None
-    for before in policies:
-        _mark_if_offboarded(state, before)
     _drop_tokens(state, {each.record.id for each in changes if isinstance(each.record, Token)})
     checks.remember(state, command.request, "")
     return Applied(tuple(change.text for change in changes))
-
-
-def _mark_if_offboarded(state: State, before: NamespacePolicy) -> None:
-    access, marks, namespace = state.access, state.access.offboarded, before.name
-    empty = NamespacePolicy(namespace)
-    if state.schema < schemas.ARCHIVE or before == empty or access.policy(namespace) != empty:
-        return
-    if not (access.enabled or before.queues):
-        return  # Without access control, a team that has lost only its quotas still works.
-    marks.pop(namespace, None)
-    marks[namespace] = state.time_ms
-    if len(marks) > RECORDS_MAX:
-        marks[""] = marks.pop(next(filter(None, marks)))
 
 
 def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
@@ -143,12 +137,16 @@ def _policies_after(state: State, command: ApplyAccess) -> dict[str, NamespacePo
 
 def plan(state: State, command: ApplyAccess) -> list[Change]:
     """Lists the records that the command would add, change or remove, without changing any."""
-    return [
+    changes = [
         *_namespace_changes(state.access, command),
         *_principal_changes(state, command),
         *_token_changes(state, command),
         *_binding_changes(state.access, command),
     ]
+    if command.reinstate:
+        for mark in offboarding.undone(state, command.namespaces, changes, REINSTATE_WITHIN_MS):
+            changes.append(Change(f"namespace {mark.namespace}: history reinstated", mark))
+    return changes
 
 
 def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:

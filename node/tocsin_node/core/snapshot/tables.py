@@ -10,6 +10,7 @@ from tocsin_node.core.access import (
     AccessEvent,
     Binding,
     NamespacePolicy,
+    Offboarding,
     Principal,
     SignInSession,
     Token,
@@ -389,8 +390,8 @@ TABLES = (
     ),
     Table(
         "offboarded",
-        tuple[str, int],
-        lambda state: state.access.offboarded.items(),
-        lambda state, row: state.access.offboarded.update([row]),
+        Offboarding,
+        lambda state: state.access.offboarded.values(),
+        lambda state, mark: state.access.put(mark),
     ),
 )

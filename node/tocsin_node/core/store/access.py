@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from tocsin_node.core import schemas
-from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
+from tocsin_node.core.access import AccessEvent, NamespacePolicy, Offboarding, Principal, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.access_log import EventLog
 from tocsin_node.core.store.sign_ins import SignIns
@@ -78,8 +78,8 @@ class Access(AccessLog):
         # have been used. Only the home shard has these.
         self.token_uses: dict[str, int] = {}
         self.namespaces: dict[str, NamespacePolicy] = {}
-        # When each namespace last lost its policy, oldest first. "" has the newest forgotten time.
-        self.offboarded: dict[str, int] = {}
+        # By namespace, oldest first. "" has the newest forgotten time.
+        self.offboarded: dict[str, Offboarding] = {}
         self.sign_ins = SignIns()
         # The access logs of removed shards, by shard id. Only the home shard has them.
         self.removed_logs: dict[int, AccessLog] = {}
@@ -103,7 +103,17 @@ class Access(AccessLog):
 
     def offboarded_ms(self, namespace: str) -> int:
         """The time up to which a namespace may have belonged to another team; 0 if it never has."""
-        return self.offboarded.get(namespace) or self.offboarded.get("", 0)
+        return self.owner_ms(namespace) or self.owner_ms("")
+
+    def owner_ms(self, namespace: str) -> int:
+        """Identifies a namespace's present owner in the archive's records."""
+        return mark.time_ms if (mark := self.offboarded.get(namespace)) else 0
+
+    def is_owner(self, namespace: str, owner_ms: int) -> bool:
+        """Whether a past result of `owner_ms` identifies the present owner."""
+        if mark := self.offboarded.get(namespace):
+            return owner_ms in (mark.time_ms, mark.undone_ms)
+        return owner_ms <= self.owner_ms("")
 
     def withholds(self, queue: str, name: str) -> bool:
         """Whether access control bars a job from using a queue."""
@@ -120,11 +130,13 @@ class Access(AccessLog):
             return priority
         return min(priority, policy.max_priority)
 
-    def put(self, record: Principal | Token | NamespacePolicy) -> None:
+    def put(self, record: Principal | Token | NamespacePolicy | Offboarding) -> None:
         if isinstance(record, Principal):
             self.principals[record.name] = record
         elif isinstance(record, Token):
             self.tokens[record.id] = record
+        elif isinstance(record, Offboarding):
+            self.offboarded[record.namespace] = record
         else:
             self.namespaces[record.name] = record
 

@@ -34,6 +34,7 @@ class _Row(NamedTuple):
     principal: str
     action: str
     is_deleted: bool
+    owner_ms: int
     record: bytes
 
 
@@ -101,9 +102,11 @@ class Definitions(ServiceBase):
                 raise RequestError("ARCHIVE_UNAVAILABLE", archive.reach.problem)
             await _require_complete(archive, namespace_of(first), time_ms)
             found = await archive.query(sql, [max(first, resume), last, time_ms, size])
+            # Again, because rows may have been removed meanwhile.
+            await _require_complete(archive, namespace_of(first), time_ms)
         for row in starmap(_Row, found.rows):
             if not _is_visible(archive, row):
-                raise _incomplete("a job of the namespace's earlier owner has been deleted since")
+                raise _incomplete("one of them belongs to another owner of the namespace")
             response.jobs.append(_definition(decode_job(row.record)))
             await archive.pace.pause_if_expired()
         if found.is_cut or len(found.rows) == size:
@@ -116,7 +119,7 @@ async def _require_complete(archive: Reading, namespace: str, time_ms: int) -> N
     coverage = await archive.coverage(namespace, of_runs=False)
     if time_ms < coverage.definitions_since_ms:
         raise _incomplete(f"the archive reaches back to {time_text(coverage.definitions_since_ms)}")
-    if time_ms <= (mark_ms := archive.state.access.offboarded_ms(namespace)) and mark_ms:
+    if time_ms <= (mark_ms := archive.owned_since_ms(namespace)) and mark_ms:
         raise _incomplete(f"the namespace was offboarded at {time_text(mark_ms)}")
     if gaps := [gap for gap in coverage.gaps if gap[0] <= time_ms <= gap[1]]:
         raise _incomplete(gaps_text(gaps))
@@ -147,9 +150,13 @@ async def _pairs(
 
 
 def _is_visible(archive: Reading, row: _Row) -> bool:
-    if not archive.is_live(row.job, row.uid):
-        return row.create_ms > archive.state.access.offboarded_ms(namespace_of(row.job))
-    return row.replaced_ms is None or row.replaced_ms > archive.owned_since_ms(row.job)
+    since_ms, job = archive.owned_since_ms(row.job), archive.state.job(row.job)
+    is_own = archive.is_owner(row.job, row.owner_ms)
+    if job is None or job.uid != row.uid:
+        return is_own and row.create_ms > since_ms
+    if row.time_ms > since_ms:
+        return is_own or row.version == job.version
+    return row.replaced_ms is None or row.replaced_ms > since_ms  # The owner inherited it.
 
 
 def _change(archive: Reading, row: _Row, earlier: _Row | None) -> job_pb2.JobChange | None:

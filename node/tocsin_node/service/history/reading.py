@@ -122,6 +122,14 @@ class Reading:
             return 0
         return self.state.access.offboarded_ms(namespace_of(name))
 
+    def is_owner(self, name: str, owner_ms: int) -> bool:
+        """Whether a record was taken under the namespace's present owner. True for an admin.
+
+        Its time does not show that, because a restore can bring an earlier owner back.
+        """
+        is_admin = self._context.caller.has(Role.ADMIN)
+        return is_admin or self.state.access.is_owner(namespace_of(name), owner_ms)
+
     def is_before_restore(self, time_ms: int) -> bool:
         return self.state.restored is not None and time_ms < self.state.restored.time_ms
 

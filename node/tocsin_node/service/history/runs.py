@@ -27,7 +27,7 @@ from tocsin_node.service.history.reading import Reading, gaps_text
 
 ROWS_MAX = 500  # in one query
 
-COLUMNS = "job, uid, name, create_ms, create_index, end_ms, end_index, state, took_ms"
+COLUMNS = "job, uid, name, create_ms, create_index, end_ms, end_index, state, took_ms, owner_ms"
 WITH_RECORD = f"""{COLUMNS}, record, key != '' AND EXISTS (
     SELECT 1 FROM runs AS later INDEXED BY runs_by_key
     WHERE later.key != '' AND later.job = runs.job AND later.key = runs.key
@@ -44,6 +44,7 @@ class Row(NamedTuple):
     end_index: int
     state: str
     took_ms: int | None
+    owner_ms: int
     record: bytes = b""
     is_superseded: bool = False
 
@@ -175,7 +176,11 @@ class ArchivedRuns(Reading):
             size = ROWS_MAX
 
     def shows(self, row: Row) -> bool:
-        return self.is_live(row.job, row.uid) and row.end_ms > self.owned_since_ms(row.job)
+        return (
+            self.is_live(row.job, row.uid)
+            and row.end_ms > self.owned_since_ms(row.job)
+            and self.is_owner(row.job, row.owner_ms)
+        )
 
     def is_in_memory(self, run: Row) -> bool:
         live = self.state.runs.get(run.name)

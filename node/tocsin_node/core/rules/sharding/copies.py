@@ -12,7 +12,14 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
+from tocsin_node.core.access import (
+    Binding,
+    NamespacePolicy,
+    Offboarding,
+    Principal,
+    SignInSession,
+    Token,
+)
 from tocsin_node.core.command import CopyChecked, CopyRows
 from tocsin_node.core.model import Host, Job, ScopeKind, ScopeLimits, ZoneRules
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -116,9 +123,9 @@ _TABLES = (
     ),
     Table(
         "offboarded",
-        tuple[str, int],
-        lambda state: {row[0]: row for row in state.access.offboarded.items()},
-        lambda state, row: state.access.offboarded.update([row]),
+        Offboarding,
+        lambda state: state.access.offboarded,
+        lambda state, mark: state.access.put(mark),
         lambda state, key: state.access.offboarded.pop(key, None),
     ),
     Table(
