@@ -10,7 +10,7 @@ They have a queue and an idle worker of their own. The `share` of each kind is i
 lateness divided by the herd's duration. The exit code is 1 if a run was lost or started early.
 
     python -m bench.punctual [--jobs 10000] [--namespaces 5] [--urgent-in-largest] [--jitter 20]
-                             [--kill-leader] [--shared-workers]
+                             [--kill-leader] [--shared-workers] [--archive]
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from bench import _cluster, _load, mixed
@@ -47,6 +48,8 @@ def main() -> None:
     add("--archive", action="store_true", help="turn on the nodes' archives")
     parser.set_defaults(firings=1, sessions=0)
     options = mixed.checked_options(parser, sys.argv[1:])
+    if options.archive:
+        options.margin *= 2  # The archives must also store the jobs before they are due.
     settings = "archive: {enabled: true}\n" if options.archive else ""
     found = _cluster.run("punctual", options, measure, settings)
     sys.exit(any(found[fault] for fault in FAULTS))
@@ -65,10 +68,12 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             client, workload, options, lambda due_s: list(_small_jobs(due_s, urgent_team, queue))
         )
         await _load.store(client, [_steady_job(queue)])
+        if options.archive:  # Otherwise the herd would also pay for the jobs' definitions.
+            await cluster.until_archived(client)
         gc.freeze()
         await asyncio.sleep(due_s - 0.5 - time.time())
         leader, term = await cluster.leader(client)
-        cpu_before = cluster.cpu_s()
+        cpu_before, helpers_s = cluster.cpu_s(), _helpers_cpu_s(cluster)
         if time.time() > due_s - KILL_BEFORE_S:
             raise mixed.set_up_late("the cluster answered too slowly")
         if options.kill_leader:
@@ -77,8 +82,10 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         patience_s = 120 + options.jitter + options.jobs / 500
         ended_s = await cluster.until_drained(client, runs, patience_s)
         if options.archive:
-            await cluster.until_archived(client)
+            await cluster.until_archived(client, patience_s)
         cpu = cpu_before, cluster.cpu_s()
+        if options.archive:
+            timing |= await _archive_figures(cluster, client, ended_s, helpers_s)
         await _until_ticked(client, int(ended_s))
         found = timing | {"elections": (await cluster.leader(client))[1] - term}
         starts = [start for start in cluster.stop_workers() if due_s <= start.due_time_s <= ended_s]
@@ -103,6 +110,28 @@ def lateness(starts: Sequence[Start], herd_s: float) -> dict[str, float]:
     late = summary(first_ms.values())
     share = round(late["max"] / 1_000 / herd_s, 3)
     return {"runs": len(first_ms), "p50_ms": late["p50"], "max_ms": late["max"], "share": share}
+
+
+async def _archive_figures(
+    cluster: Cluster, client: AsyncClient, ended_s: float, before_s: dict[str, float]
+) -> dict[str, float]:
+    """The archives' part of `cpu_s`. With a gap, they have not done all their work."""
+    behind_s, after_s = time.time() - ended_s, _helpers_cpu_s(cluster)
+    found = [(await client.node_diagnostics(node)).archive for node in after_s]
+    return {
+        "archived_after_s": round(behind_s, 1),
+        "archive_cpu_s": round(sum(_cluster.used_s(before_s, after_s).values()), 2),
+        "archive_gaps": sum(each.gap_count for each in found if each),
+    }
+
+
+def _helpers_cpu_s(cluster: Cluster) -> dict[str, float]:
+    """CPU seconds of the child processes of each node that is running."""
+    found, total_s, pids = {}, cluster.cpu_s(), cluster.pids()
+    for node in set(cluster.scratch.node_ids) - set(cluster.scratch.dead()):
+        fields = Path(f"/proc/{pids[node]}/stat").read_text().rpartition(")")[2].split()
+        found[node] = total_s[node] - sum(map(int, fields[11:13])) / _cluster.CLOCK_TICK_HZ
+    return found
 
 
 def _small_jobs(due_s: int, urgent_team: str, queue: str) -> Iterator[Job]:

@@ -27,7 +27,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
-WRITE_EVERY_S = 1.0
+WRITE_EVERY_S = 1.5  # not whole, or the write for one second's jobs would delay those of another
 RETRY_S = 2.0
 ANSWER_S = 3.0  # for a process to become free, start and answer, besides a query's own time
 STOP_S = 2.0  # for each of flushing and ending the processes

@@ -18,6 +18,7 @@ from tocsin_node.core.model import Job, Origin, Record, RunProgress, RunState, n
 
 RESTORE = "restore"  # the action of a definition that a restore brought back
 _PARAMETERS_MAX = 999  # in a statement, for SQLite before 3.32
+_RUN_COLUMNS = 18
 
 
 class _Run(Record, frozen=True):
@@ -85,7 +86,7 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
     names = [run.name for run in runs]
     repeated = {name for (name,) in _among(sql, "SELECT name FROM runs WHERE name", names)}
     repeated.update(name for name, count in Counter(names).items() if count > 1)
-    rows = []
+    values: list[object] = []
     sizes: dict[str, int] = defaultdict(int)
     owners_ms = group.owners_ms or [0] * len(runs)
     for run, owner_ms, record in zip(runs, owners_ms, group.records, strict=True):
@@ -93,15 +94,25 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
             continue
         namespace = run.job.partition("/")[0]
         columns = _columns(bytes(run.origin), bytes(run.stage))
-        rows.append((namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, record))
+        blob = bytearray(record)  # For `bytes`, sqlite3 first looks for an adapter.
+        values += namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, blob
         sizes[namespace] += len(record)
-    sql.executemany("INSERT INTO runs VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)", rows)
+    _insert_runs(sql, values)
     sql.executemany(
         "INSERT INTO usage VALUES ('runs', ?, ?, 0) "
         "ON CONFLICT (kind, namespace) DO UPDATE SET bytes = bytes + excluded.bytes",
         sizes.items(),
     )
     sql.executemany(_DROP_REPEATS, zip(repeated))
+
+
+def _insert_runs(sql: sqlite3.Connection, values: list[object]) -> None:
+    """Inserts many rows with each statement, because a statement opens every index again."""
+    row, step = f"({','.join('?' * _RUN_COLUMNS)})", _PARAMETERS_MAX // _RUN_COLUMNS * _RUN_COLUMNS
+    for start in range(0, len(values), step):
+        part = values[start : start + step]
+        rows = ",".join([row] * (len(part) // _RUN_COLUMNS))
+        sql.execute(f"INSERT INTO runs VALUES {rows}", part)  # noqa: S608 - only placeholders
 
 
 # A later end of a run replaces an earlier one, unless a restore lies between them. Of two rows for
