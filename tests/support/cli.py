@@ -233,6 +233,9 @@ class FakeClient:
             )
         return self.jobs[self._full(name)]
 
+    def job_history(self, name: str, **options: Any) -> Iterator[Any]:
+        return iter(())
+
     def list_jobs(
         self, parent: str = "", filter: str = "", *, stale_ok: bool = False
     ) -> Iterator[Job]:
