@@ -186,7 +186,7 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
 @click.option(
     "--reinstate",
     is_flag=True,
-    help="Reinstate listed tokens that a prune revoked within 24 hours.",
+    help="Reinstate listed tokens, and archived history, that a prune took within 24 hours.",
 )
 @click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
 @_plan.yes_option
