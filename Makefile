@@ -36,7 +36,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
-test-slow: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
+test-slow: .venv/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-newest: .tools/newest/.installed ## run the quick tests of the client and workers on the newest Python; needs micromamba
@@ -170,7 +170,7 @@ clean: ## remove environments, caches and build output
 	@touch $@
 
 # Dependencies of the JavaScript tests, which are skipped without npm.
-.tools/interop/.installed: tests/interop/package.json tests/interop/package-lock.json
+.tools/interop/.installed: examples/javascript/package.json examples/javascript/package-lock.json
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	cp $^ $(@D)

@@ -10,7 +10,6 @@ import os
 import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
-from importlib import resources
 from pathlib import Path
 from typing import Any
 
@@ -27,12 +26,13 @@ from tocsin.v1 import worker_pb2, worker_pb2_grpc
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 PACKAGES = ROOT / ".tools" / "interop" / "node_modules"
+EXAMPLE = ROOT / "examples" / "javascript"
 PATIENCE_S = 90
 
 pytestmark = pytest.mark.skipif(
     shutil.which("node") is None or not PACKAGES.exists(),
     reason="the client in another language was not tried: it needs Node.js, and npm that can "
-    "install tests/interop/package.json; `make test` says why it could not",
+    "install examples/javascript/package.json; `make test-slow` says why it could not",
 )
 
 
@@ -49,7 +49,9 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
             leader = await cluster.leader(client)
             cluster.scratch.start_worker("w1", slots=4)
             addresses = dict(endpoints(str(cluster.scratch.config)).api)
-            process = await _start(addresses.values(), cluster.scratch.client_environment())
+            folders = f"{ROOT / 'proto'},{PACKAGES / 'google-proto-files'},{HERE}"
+            env = cluster.scratch.client_environment()
+            process = await _start(env, HERE / "client.js", ",".join(addresses.values()), folders)
             try:
                 lines = _lines(process)
                 assert (await anext(lines))["leader"] == addresses[leader]
@@ -185,7 +187,7 @@ async def test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expire
 
 @contextlib.asynccontextmanager
 async def _worker(addresses, env):
-    process = await _start(addresses, env, "worker.js")
+    process = await _start(env, EXAMPLE / "worker.js", "--endpoints", ",".join(addresses))
     try:
         yield process, _lines(process)
     finally:
@@ -194,13 +196,10 @@ async def _worker(addresses, env):
         await process.communicate()
 
 
-async def _start(
-    addresses: Any, env: dict[str, str], script: str = "client.js"
-) -> asyncio.subprocess.Process:
-    common = Path(str(resources.files("google.rpc").joinpath("status.proto"))).parents[2]
-    folders = [ROOT / "proto", common, HERE]
+async def _start(env: dict[str, str], *arguments: Any) -> asyncio.subprocess.Process:
     return await asyncio.create_subprocess_exec(
-        *("node", str(HERE / script), ",".join(addresses), ",".join(map(str, folders))),
+        "node",
+        *arguments,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         env=env | {"NODE_PATH": str(PACKAGES)},

@@ -1,37 +1,65 @@
 // A worker made from the protos alone. It follows docs/reference/worker-protocol.md.
-//
-//     node worker.js HOST:PORT,HOST:PORT,... PROTO_FOLDER,PROTO_FOLDER,...
-//
-// SIGTERM drains it. With $TOCSIN_CREDENTIALS it connects with TLS and that file's token.
+// SIGTERM or Ctrl-C drains it.
 'use strict';
 
 const crypto = require('node:crypto');
 const fs = require('node:fs');
 const os = require('node:os');
+const path = require('node:path');
 const { setTimeout: sleep } = require('node:timers/promises');
+const { parseArgs } = require('node:util');
 const grpc = require('@grpc/grpc-js');
 const loader = require('@grpc/proto-loader');
 
-// A handler gets the JSON payload, and a signal that is aborted when the attempt must stop.
-const handlers = {
-  async greet({ name, wait_ms: waitMs = 0 }, { signal }) {
-    if (!name) throw new TypeError('name is required');
-    await sleep(waitMs, null, { signal });
-    return { greeting: `Hello, ${name}` };
-  },
-};
+const USAGE = `Usage: node worker.js [OPTIONS]
+  --endpoints HOST:PORT,...  API addresses. Default: $TOCSIN_ENDPOINTS, or those of the credential file.
+  --credentials FILE         For a secured cluster. Default: $TOCSIN_CREDENTIALS.
+  --queue NAME               A queue to serve; repeatable. Default: default.
+  --handlers FILE            A module that exports the handlers. Default: handlers.js.
+  --slots N                  Attempts to run at once, 1 to 10000. Default: 4.
+  --protos FOLDER            Default: proto beside this file, or else the checkout's.`;
 
-const SLOTS = 4;
 const SILENCE_MS = 3000;
 const FATAL = ['INVALID_ARGUMENT', 'UNAUTHENTICATED', 'PERMISSION_DENIED', 'UNIMPLEMENTED'];
 
-const [addresses, includeDirs] = process.argv.slice(2).map((list) => list.split(','));
-const options = { keepCase: true, longs: String, enums: String, defaults: true, oneofs: true, includeDirs };
-const { WorkerService } = grpc.loadPackageDefinition(loader.loadSync('tocsin/v1/worker.proto', options)).tocsin.v1;
+function configure() {
+  const copied = path.join(__dirname, 'proto');
+  const { values } = parseArgs({
+    options: {
+      endpoints: { type: 'string', default: process.env.TOCSIN_ENDPOINTS ?? '' },
+      credentials: { type: 'string', default: process.env.TOCSIN_CREDENTIALS ?? '' },
+      queue: { type: 'string', multiple: true, default: ['default'] },
+      handlers: { type: 'string', default: path.join(__dirname, 'handlers.js') },
+      slots: { type: 'string', default: '4' },
+      protos: { type: 'string', default: fs.existsSync(copied) ? copied : path.join(__dirname, '../../proto') },
+      help: { type: 'boolean' },
+    },
+  });
+  if (values.help) {
+    console.log(USAGE);
+    process.exit(0);
+  }
+  const file = values.credentials && JSON.parse(fs.readFileSync(values.credentials, 'utf8'));
+  const addresses = values.endpoints.match(/[^,\s]+/g) ?? Object.values(file.endpoints ?? []);
+  if (!addresses.length) throw new Error('give --endpoints or --credentials');
+  const slots = Number(values.slots);
+  if (!Number.isInteger(slots) || slots < 1 || slots > 10000) throw new Error('--slots: expected 1 to 10000');
+  const exported = Object.entries(require(path.resolve(values.handlers)));
+  const handlers = new Map(exported.filter(([, value]) => typeof value === 'function'));
+  if (!handlers.size) throw new Error(`${values.handlers} exports no named function`);
+  return { addresses, slots, handlers, queues: values.queue, credentials: credentials(file), api: load(values.protos) };
+}
 
-function credentials(path) {
-  if (!path) return [grpc.credentials.createInsecure()];
-  const file = JSON.parse(fs.readFileSync(path, 'utf8'));
+function load(protos) {
+  const file = 'tocsin/v1/worker.proto';
+  if (!fs.existsSync(path.join(protos, file))) throw new Error(`${protos} lacks ${file}; copy Tocsin's proto folder or give --protos`);
+  const includeDirs = [protos, path.dirname(require.resolve('google-proto-files/package.json'))];
+  const options = { keepCase: true, longs: String, enums: String, defaults: true, oneofs: true, includeDirs };
+  return grpc.loadPackageDefinition(loader.loadSync(file, options)).tocsin.v1;
+}
+
+function credentials(file) {
+  if (!file) return [grpc.credentials.createInsecure()];
   const token = grpc.credentials.createFromMetadataGenerator((_, done) => {
     const metadata = new grpc.Metadata();
     metadata.set('authorization', `Bearer ${file.token}`);
@@ -43,6 +71,14 @@ function credentials(path) {
     grpc.credentials.combineChannelCredentials(tls, token),
     { 'grpc.ssl_target_name_override': name, 'grpc.default_authority': name },
   ];
+}
+
+let config;
+try {
+  config = configure();
+} catch (error) {
+  console.error(`error: ${error.message}\n\n${USAGE}`);
+  process.exit(2);
 }
 
 const now = () => os.uptime() * 1000; // keeps counting while the machine is suspended
@@ -81,10 +117,11 @@ async function execute(attempt) {
   let outcome;
   try {
     const args = item.payload.length ? JSON.parse(item.payload) : {};
-    const result = await handlers[item.handler](args, { ...item, signal: control.signal });
+    const input = item.params ? { ...args, ...JSON.parse(item.params) } : args;
+    const result = await config.handlers.get(item.handler)(input, { ...item, signal: control.signal });
     outcome = { result: Buffer.from(JSON.stringify(result ?? null)) };
   } catch (error) {
-    outcome = control.signal.reason ?? failure(error.name, error.message);
+    outcome = control.signal.reason ?? failure(error?.name ?? 'Error', String(error?.message ?? error).slice(0, 4096));
   }
   running.delete(attempt);
   finish(attempt, outcome);
@@ -119,7 +156,7 @@ function drain(deadline) {
 // Frames to the leader
 
 function sendCredit() {
-  const slots = draining ? 0 : Math.max(0, SLOTS - running.size - unstarted().length);
+  const slots = draining ? 0 : Math.max(0, config.slots - running.size - unstarted().length);
   session?.stream.write({ credit: { slots, seen_assign_seq: session.assignSeq } });
 }
 
@@ -204,15 +241,16 @@ function tick() {
 
 // Runs one stream. Resolves with the Redirect or the error that ended it, if any.
 function converse(address) {
-  const client = new WorkerService(address, ...credentials(process.env.TOCSIN_CREDENTIALS));
+  const client = new config.api.WorkerService(address, ...config.credentials);
   const stream = client.Session();
   const helloAt = now();
   const hello = {
     worker_id: `${os.hostname()}-${process.pid}`,
     instance_id: instanceId,
-    queues: ['default'],
-    handlers: Object.keys(handlers),
-    slots: SLOTS,
+    queues: config.queues,
+    handlers: [...config.handlers.keys()],
+    features: ['params'],
+    slots: config.slots,
     held: [...held.values()].map(({ item }) => item.lease),
     incarnation,
   };
@@ -241,7 +279,8 @@ function converse(address) {
 }
 
 async function main() {
-  process.once('SIGTERM', () => drain());
+  const { addresses } = config;
+  for (const signal of ['SIGTERM', 'SIGINT']) process.once(signal, () => drain());
   setInterval(tick, 50);
   let leader = '';
   let rejections = 0;
@@ -249,6 +288,7 @@ async function main() {
     const { redirect, error } = await converse(leader || addresses[turn++ % addresses.length]);
     rejections = FATAL.includes(grpc.status[error?.code]) ? rejections + 1 : 0;
     if (rejections === 2) throw error;
+    if (error && turn <= addresses.length) log({ retrying: error.message });
     leader = redirect?.leader_address;
     await sleep(!leader && redirect?.retry_after ? millis(redirect.retry_after) : 50);
   }
