@@ -2,8 +2,7 @@
 
 `run_handler` calls one handler without a cluster. `Cluster` runs the real scheduler, state machine
 and API in this process, on a clock that the test controls. It replaces Raft with one in-memory log
-and instant elections, and the network with in-memory calls. `Cluster` needs `pip install
-'tocsin[node]'`.
+and instant elections, and the network with in-memory calls. `Cluster` needs the `node` extra.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
 from tocsin import _values, schedule
+from tocsin._extras import install_hint
 from tocsin._transport.channel import Router
 from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
@@ -42,7 +42,7 @@ PATIENCE = 10.0  # real seconds that handlers may take before the clock advances
 CLOSE_WITHIN = 2.0  # real seconds for handlers to stop when the cluster is closed
 
 _T = TypeVar("_T")
-_INSTALL = "tocsin.testing.Cluster needs the server: pip install 'tocsin[node]'"
+_INSTALL = f"tocsin.testing.Cluster needs the server: {install_hint('node')}"
 
 
 # -- one handler -----------------------------------------------------------------------------------

@@ -183,7 +183,7 @@ def test_without_the_server_its_commands_say_how_to_install_it(
     monkeypatch.setattr(_needs_node, "_MODULES", ("no_such_module",))
     result = tocsin(*arguments)
     assert result.exit_code == 1
-    assert "pip install 'tocsin[node]'" in result.stderr
+    assert "pip install '.[node]'" in result.stderr
 
 
 @pytest.mark.parametrize("end", ["| true", ">&-"])

@@ -33,7 +33,9 @@ async def test_the_commands_print_what_the_page_shows(tmp_path):
         node, (port,), script = web.config.node("n1"), free_ports(1), "".join(texts("sh"))
         for shown, actual in {
             "http://127.0.0.1:7104": node.web_url,
-            "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302": dict(endpoints(str(web.config.path)).api)["n1"],
+            "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302": dict(
+                endpoints(str(web.config.path)).api
+            )["n1"],
             "127.0.0.1:8080": f"127.0.0.1:{port}",
         }.items():
             assert shown in script

@@ -511,7 +511,7 @@ def test_without_the_server_it_says_what_to_install() -> None:
         [sys.executable, "-c", code], capture_output=True, text=True, check=False, timeout=60
     )
     assert done.stdout.strip() == "1"
-    assert "needs the server: pip install 'tocsin[node]'" in done.stderr
+    assert "needs the server: in Tocsin's checkout, run" in done.stderr
 
 
 async def test_a_job_with_very_many_jittered_times_can_be_edited() -> None:

@@ -6,6 +6,8 @@ import importlib.util
 
 import click
 
+from tocsin._extras import install_hint
+
 # Every installation has the server's code. Its dependencies come with the extra.
 _MODULES = (
     "tocsin_node",
@@ -21,7 +23,7 @@ _MODULES = (
     "uvicorn",
 )
 
-INSTALL = "pip install 'tocsin[node]'"
+INSTALL = install_hint("node")
 
 
 def has_node() -> bool:

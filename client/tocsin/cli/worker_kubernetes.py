@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from tocsin._extras import install_hint
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._values import DURATION
@@ -84,7 +85,7 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
     """Run each attempt of jobs with the handler `kubernetes` as a Kubernetes Job, until Ctrl-C.
 
     Define such jobs with the key `kubernetes` in a job file, or with `tocsin import kubernetes`.
-    Needs pip install 'tocsin[kubernetes]', and either --in-cluster or --kubeconfig.
+    Needs the kubernetes extra, and either --in-cluster or --kubeconfig.
 
     \b
     Examples:
@@ -99,7 +100,7 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
     placements = _placements(options)
     if importlib.util.find_spec("kubernetes") is None:
         raise click.ClickException(
-            "the Kubernetes client is not installed: pip install 'tocsin[kubernetes]'"
+            f"the Kubernetes client is not installed: {install_hint('kubernetes')}"
         )
     from tocsin.workers import kubernetes as pods  # noqa: PLC0415 - needs the extra
 

@@ -37,7 +37,7 @@ CA_BYTES_MAX = 64 * 1024
 
 _Flat = dict[str, dict[str, None]]
 
-_NO_EXTRA = "single sign-on needs an extra on this node: pip install 'tocsin[node,sso]'"
+_NO_EXTRA = "single sign-on needs an extra on this node: install '.[node,sso]' from the checkout"
 
 
 @dataclass(frozen=True)
