@@ -235,3 +235,8 @@ def _is_context(parameter: Parameter) -> bool:
     if isinstance(annotation, type) and annotation is not Parameter.empty:
         annotation = f"{annotation.__module__}.{annotation.__qualname__}"
     return parameter.name == "ctx" or annotation in _CONTEXT_TYPES
+
+
+def is_declared(function: object) -> bool:
+    """Whether `Worker.job` returned this function, and not a wrapper that copied its attributes."""
+    return function is not None and getattr(function, "_tocsin_declared", None) is function

@@ -134,7 +134,7 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
         assert re.search(rf"(?i)leader .* {old} ", third.text())
         (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "text"]
         for line in shown.splitlines():
-            pattern = re.sub(r"\d", ".", " +".join(line.removesuffix("...").split()))
+            pattern = re.sub(r"\d", ".", " +".join(line.split()))
             assert re.search(f"(?m)^{pattern}", third.text()), line
 
         done = worker.text().count("hello, world")

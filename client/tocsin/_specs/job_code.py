@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -15,16 +14,15 @@ from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
 from tocsin._signature import Parameters
 from tocsin._specs import job_params
+from tocsin._specs.job_data import in_namespace, take_schedules, text_of
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
 from tocsin._specs.job_owners import APP_LABEL
 from tocsin._specs.payload import check_params
-from tocsin._specs.times import parse_duration, shown_duration
-from tocsin._specs.values import AFTER, NEED
+from tocsin._specs.times import parse_duration
 from tocsin.params import Param, today_zone
-from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After, Job, Need
-from tocsin.worker._declared import is_declared
+from tocsin.schedule import Cron
+from tocsin.types import Job
 
 # The function is the work, and it takes JSON.
 _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
@@ -132,39 +130,12 @@ def _names_in(code: CodeType) -> set[str]:
     return set(code.co_names).union(*map(_names_in, inner))
 
 
-def in_namespace(job: Job, namespace: str) -> Job:
-    """Puts a bare job name, and the bare names in `after`, in a namespace."""
-
-    def full(name: str) -> str:
-        return name if "/" in name else f"{namespace}/{name}"
-
-    after = [
-        replace(each, job=full(each.job)) if isinstance(each, After) else full(each)
-        for each in job.after
-    ]
-    return replace(job, name=full(job.name), after=tuple(after))
-
-
 def duration(key: str, value: object) -> timedelta:
     """Reads a handler option that is a duration. Raises ValueError."""
     try:
         return value if isinstance(value, timedelta) else parse_duration(str(value))
     except ValueError as error:
         raise ValueError(f"{key}: {error}") from None
-
-
-def take_schedules(keys: dict[str, Any]) -> list[Schedule]:
-    """Removes and returns the schedules that are given as objects instead of text."""
-    objects: list[Schedule] = []
-    for key in ("cron", "every", "at", "schedule", "schedules"):
-        value = keys.get(key)
-        listed = value if isinstance(value, list | tuple) else [value]
-        if found := [each for each in listed if isinstance(each, Cron | Every | At)]:
-            objects += found
-            del keys[key]
-            if others := [each for each in listed if each not in found]:
-                keys[key] = others
-    return objects
 
 
 def _params(
@@ -212,20 +183,3 @@ def _node(value: Any, line: int) -> Node:
     if isinstance(value, list | tuple):
         return Node([_node(item, line) for item in value], line)
     return Node(text_of(value), line, plain=value is None)
-
-
-def text_of(value: Any) -> str:
-    """A single Python value as the text of a job file."""
-    if value is None:
-        return ""
-    if is_declared(value):
-        return str(value.name)
-    if isinstance(value, After):
-        return AFTER.write(value)
-    if isinstance(value, Need):
-        return NEED.write(value)
-    if isinstance(value, timedelta):
-        return shown_duration(value)
-    if isinstance(value, datetime):
-        return value.isoformat()
-    return str(value.value if isinstance(value, enum.Enum) else value)

@@ -9,20 +9,21 @@ import enum
 import json
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import date, timedelta, tzinfo
+from datetime import date, datetime, timedelta, tzinfo
 from pathlib import PurePath
 from typing import Any
 
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.tree import Fault, known_keys
-from tocsin._specs.job_code import take_schedules, text_of
+from tocsin._signature import is_declared
 from tocsin._specs.job_documents import KEYS, BadDocuments, job_from, options_from
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES, FIELDS
 from tocsin._specs.job_guesses import GUESSES
 from tocsin._specs.job_patch import Patch
-from tocsin._specs.values import PAYLOAD, Text
+from tocsin._specs.times import shown_duration
+from tocsin._specs.values import AFTER, NEED, PAYLOAD, Text
+from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Job, Need
-from tocsin.worker._declared import is_declared
 
 _LITERAL_FIELDS = tuple(
     replace(each, kind=Text("TEXT", str.encode)) if each.kind is PAYLOAD else each
@@ -72,6 +73,50 @@ def patch(keywords: Mapping[str, Any]) -> Patch:
     except BadDocuments as error:
         raise ValueError(str(error)) from None
     return Patch(options, [key for key in keywords if options[key] in (None, (), {})])
+
+
+def in_namespace(job: Job, namespace: str) -> Job:
+    """Puts a bare job name, and the bare names in `after`, in a namespace."""
+
+    def full(name: str) -> str:
+        return name if "/" in name else f"{namespace}/{name}"
+
+    after = [
+        replace(each, job=full(each.job)) if isinstance(each, After) else full(each)
+        for each in job.after
+    ]
+    return replace(job, name=full(job.name), after=tuple(after))
+
+
+def take_schedules(keys: dict[str, Any]) -> list[Schedule]:
+    """Removes and returns the schedules that are given as objects instead of text."""
+    objects: list[Schedule] = []
+    for key in ("cron", "every", "at", "schedule", "schedules"):
+        value = keys.get(key)
+        listed = value if isinstance(value, list | tuple) else [value]
+        if found := [each for each in listed if isinstance(each, Cron | Every | At)]:
+            objects += found
+            del keys[key]
+            if others := [each for each in listed if each not in found]:
+                keys[key] = others
+    return objects
+
+
+def text_of(value: Any) -> str:
+    """A single Python value as the text of a job file."""
+    if value is None:
+        return ""
+    if is_declared(value):
+        return str(value.name)
+    if isinstance(value, After):
+        return AFTER.write(value)
+    if isinstance(value, Need):
+        return NEED.write(value)
+    if isinstance(value, timedelta):
+        return shown_duration(value)
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return str(value.value if isinstance(value, enum.Enum) else value)
 
 
 def _parsed(keys: Mapping[str, Any]) -> Parsed:

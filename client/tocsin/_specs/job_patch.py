@@ -20,9 +20,9 @@ from tocsin._specs.job_fields import (
 )
 from tocsin._specs.payload import check_params
 from tocsin._specs.values import PARAM, Pairs
-from tocsin.client._handlers import with_overlap_for_needs
 from tocsin.schedule import At, Every, Schedule, duration
 from tocsin.types import Job
+from tocsin.types._jobs import with_overlap_for_needs
 from tocsin.workers import http_payload, shell_payload
 
 _KINDS = ("cron", "every_local", "every", "at")

@@ -7,7 +7,6 @@ by function must therefore import the module that registers their handlers.
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -18,7 +17,7 @@ from tocsin.client._job_keys import to_attributes
 from tocsin.errors import NotAHandler
 from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import Job, OverlapPolicy
+from tocsin.types import Job
 
 DEFAULT_QUEUE = "default"
 _BUILT_IN_WORK = {"command", "url", "http", "kubernetes"}
@@ -154,10 +153,3 @@ def _json(args: Mapping[str, Any], handler: Callable[..., Any] | str) -> bytes:
 def _plain(function: Any) -> Any:
     """The function behind a bound method, as each attribute access creates a new method object."""
     return getattr(function, "__func__", function)
-
-
-def with_overlap_for_needs(job: Job) -> Job:
-    """For an edit that names no overlap policy: adding `needs` replaces the usual default."""
-    if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE:
-        return dataclasses.replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
-    return job

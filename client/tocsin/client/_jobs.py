@@ -19,7 +19,7 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
-from tocsin.client._handlers import job_of, with_overlap_for_needs
+from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
@@ -40,6 +40,7 @@ from tocsin.types import (
     Preview,
     Trigger,
 )
+from tocsin.types._jobs import with_overlap_for_needs
 from tocsin.v1 import job_pb2, queue_pb2
 
 log = logging.getLogger("tocsin.client")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -442,3 +442,10 @@ class Applied:
     created: bool
     changed: bool
     differences: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
+
+
+def with_overlap_for_needs(job: Job) -> Job:
+    """For an edit that names no overlap policy: adding `needs` replaces the usual default."""
+    if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE:
+        return replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
+    return job

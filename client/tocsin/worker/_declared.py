@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
 from tocsin._convert.params import CallPayload, to_key
-from tocsin._signature import Parameters
+from tocsin._signature import Parameters, is_declared
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
@@ -320,11 +320,6 @@ def _suggesting_sync() -> Iterator[None]:
     except NotFound as error:
         error.hint = "store the declared jobs first: tocsin job sync MODULE:WORKER"
         raise
-
-
-def is_declared(function: object) -> bool:
-    """Whether `Worker.job` returned this function, and not a wrapper that copied its attributes."""
-    return function is not None and getattr(function, "_tocsin_declared", None) is function
 
 
 def undecorated(function: _Function) -> _Function:

@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterator, Mapping
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
-from tocsin.worker._declared import is_declared, undecorated
+from tocsin._signature import is_declared
+from tocsin.worker._declared import undecorated
 
 _WRAPPERS_MAX = 100  # the most `__wrapped__` links to follow, as they may form a loop
 

@@ -14,7 +14,6 @@ from tocsin import _convert
 from tocsin._convert.common import wire_duration
 from tocsin._input.tree import join, shown
 from tocsin._specs import job_data
-from tocsin._specs.job_code import in_namespace
 from tocsin._specs.job_documents import KEYS, BadDocuments, full_name
 from tocsin.errors import InvalidArgument
 from tocsin.params import text_of
@@ -45,7 +44,7 @@ def translate_jobs(document: dict[str, Any], kind: Descriptor) -> tuple[dict[str
     for path, keys in found.items():
         try:
             job = job_data.read(keys)
-            job = in_namespace(job, full_name(job.name).partition("/")[0])
+            job = job_data.in_namespace(job, full_name(job.name).partition("/")[0])
             message = json_format.MessageToDict(_convert.to_job(job))
         except BadDocuments as error:
             raise _refusal(error, path) from None
