@@ -19,11 +19,12 @@ from bench.fleet._steps import (
     start_long_attempts,
     store_jobs,
 )
-from bench.fleet.company import ROOT, WORKER_CORES, Company, running, until
+from bench.fleet.company import ROOT, WORKER_CORES, Company, Fleet, running, until
 from tocsin_node.runtime.ports import free_ports
 
 GAP_S_MAX = 3.0  # between two starts of the job that fires every second, without a failover
 DEAD_WORKERS = 20
+STEP, STEP_PER_S = 200, 40  # workers to add while looking for the most that the leader carries
 
 
 async def failover(options: Namespace) -> Found:
@@ -89,40 +90,44 @@ def _start_haproxy(company: Company) -> str:
 
 
 async def overload(options: Namespace) -> Found:
-    """Adds workers of release 0.4.0 until the leader serves at most half, then removes them."""
+    """Offers twice the workers of release 0.4.0 that the leader can carry, and then a flood.
+
+    At twice, refused workers must still get their runs. In the flood, only established ones do.
+    """
     async with running(options.teams) as company:
         await company.start_tick(paced=False)
         busy = await start_long_attempts(company, min(100, options.teams), paced=False)
         term, began, before = (await company.status()).term, time.time(), busy.counts()
-        fleets, offered, carried = [], busy.size, 0
-        while (more := max(options.workers, 2 * carried) - offered) > 0:
-            more = max(more, 200)
-            fleets.append(
-                company.start_workers(more, first_team=offered, paced=False, per_s=options.rate)
-            )
-            offered += more
-            await asyncio.sleep(more / options.rate)
-            found = await period(company, options.seconds, busy, *fleets)
-            carried = found["connected"]
-        status = await company.status()
-        found |= {
-            "offered": offered,
-            "alarms": status.alarms,
-            "gap_s": company.longest_gap_s(began),
-            "dropped_busy": (busy.counts() - before)["dropped"],
-            "others": sum((each.counts() for each in fleets), before - before),
-        }
-        progress("overloaded", found)
+        fleets: list[Fleet] = []
 
-        jobs = await store_jobs(company, "work", range(busy.size, min(options.teams, offered), 20))
-        began = time.time()
+        def offered() -> int:
+            return busy.size + sum(each.size for each in fleets)
+
+        async def offer(total: int, per_s: float, seconds: float) -> Found:
+            more = max(total - offered(), 1)
+            fleets.append(
+                company.start_workers(more, first_team=offered(), paced=False, per_s=per_s)
+            )
+            await asyncio.sleep(more / per_s)
+            found = await period(company, seconds, busy, *fleets)
+            return found | {"offered": offered(), "alarms": (await company.status()).alarms}
+
+        carried = offered()
+        while carried == offered():
+            carried = (await offer(carried + STEP, STEP_PER_S, options.seconds / 3))["connected"]
+        found = {"carried": carried}
+        found["twice"] = await offer(2 * carried, options.rate, options.seconds)
+        teams = range(busy.size, min(options.teams, offered()), 20)
+        jobs, triggered = await store_jobs(company, "work", teams), time.time()
         await company.client.trigger_many(jobs)
         await until(
             "refused workers take their runs",
             lambda: sum(each.counts()["started"] for each in fleets) == len(jobs),
         )
-        found["triggered_s"] = round(time.time() - began, 1)
-        found["gap_s"] = max(found["gap_s"], company.longest_gap_s(began))
+        found["triggered_s"] = round(time.time() - triggered, 1)
+        found["flood"] = await offer(options.workers, options.rate, options.seconds)
+        found["gap_s"] = company.longest_gap_s(began)
+        found["dropped_busy"] = (busy.counts() - before)["dropped"]
         found["elections"] = (await company.status()).term - term
         for fault in options.faults:
             async with leader_failure(company, fault, busy) as found[fault]:
@@ -141,7 +146,7 @@ async def overload(options: Namespace) -> Found:
         leader_stays=not found["elections"],
         attempts_survive=not found["lost"] and not found["dropped_busy"],
         tick_continues=found["gap_s"] < GAP_S_MAX,
-        alarm_is_raised=any("workers" in each for each in status.alarms),
+        alarm_is_raised=all("workers" in str(found[each]["alarms"]) for each in ("twice", "flood")),
     )
     return found
 
