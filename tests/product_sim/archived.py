@@ -152,6 +152,11 @@ class _Archives:
         def is_live(run):
             return (job := state.job(run.job)) is not None and job.uid == run.uid
 
+        def removes(deletion, run):
+            """A deletion also takes the runs that end after it, until a restore undoes it."""
+            is_undone = any(deletion.update_time_ms < ms <= run.end_time_ms for ms in restores_ms)
+            return deletion.version > run.end_index or (deletion.uid == run.uid and not is_undone)
+
         found = {}
         rows = sql.execute("SELECT record, is_imported FROM runs WHERE namespace = ?", (team,))
         for record, is_imported in rows.fetchall():
@@ -169,7 +174,7 @@ class _Archives:
                 deletions = (each for each in self._versions[run.job].values() if each.deleted)
                 if site.team_of(run.job) != team:
                     continue
-                if not is_live(run) or any(each.version > run.end_index for each in deletions):
+                if not is_live(run) or any(removes(each, run) for each in deletions):
                     self.counts["deleted"] += 1
                 elif _covers(coverage.runs_since_ms, coverage.gaps, run.end_time_ms):
                     assert found.get((*key, era(run))) == run, f"{where}: {run} is missing"
