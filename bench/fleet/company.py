@@ -101,6 +101,7 @@ class Company:
         self.client = cluster.client(timeout=120)
         self.admin = credentials.read(self.scratch.credentials)
         self.frozen = ""  # a node that `status` must not ask
+        self._leader = ""  # asked first, because a new connection is slow during a flood
         self._tokens: list[str] = []
         self._numbers = itertools.count()
         for node in self.scratch.node_ids:
@@ -188,9 +189,11 @@ class Company:
         """The leader's status, once there is a leader."""
         async with asyncio.timeout(_cluster.PATIENCE_S):
             while True:
-                for node in set(self.scratch.node_ids) - {self.frozen, *self.scratch.dead()}:
+                alive = set(self.scratch.node_ids) - {self.frozen, *self.scratch.dead()}
+                for node in sorted(alive, key=lambda each: each != self._leader):
                     with contextlib.suppress(ApiError):
                         if (status := await self.client.cluster_status(node)).leader_id == node:
+                            self._leader = node
                             return status
                 await asyncio.sleep(0.1)
 
