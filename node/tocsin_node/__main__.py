@@ -41,7 +41,7 @@ from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime import gc_tuning, open_files
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED, EXIT_OK, EXIT_USAGE
 from tocsin_node.runtime.log_format import log_to_stderr
-from tocsin_node.runtime.loop_monitor import LoopMonitor
+from tocsin_node.runtime.loop_monitor import LoopMonitor, StallCause
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
 from tocsin_node.service.run_logs import log_stores
@@ -234,10 +234,13 @@ def _record_founding(engine: Engine, config: Config) -> None:
 
 
 def _watch_process(server: Server) -> list[asyncio.Task[None]]:
+    def observe(lag_s: float, cause: StallCause | None) -> None:
+        if server.metrics is not None:
+            server.metrics.observe_loop(lag_s, cause)
+        server.admission.observe_lag(lag_s)
+
     gc_tuning.set_thresholds()
-    monitor = LoopMonitor(
-        HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
-    )
+    monitor = LoopMonitor(HostClock().elapsed_ms, observe)
     server.admission.busy = lambda: monitor.busy
     files = open_files.OpenFiles(server.node.id)
     server.group.replica.alarms.add("open_files", files.alarms)

@@ -145,3 +145,24 @@ async def test_the_status_counts_each_visible_worker_once(busy):
 
     assert (await user.call("GetStatus")).worker_count == 3
     assert (await busy.root.call("GetStatus")).worker_count == 4
+
+
+async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(busy, monkeypatch):
+    monkeypatch.setattr(admission, "IDLE_AFTER_MS", -1)
+    red, lease = await working(busy.root, "red")
+    [idle] = await idle_workers(busy.root, 1)
+    _paced = await busy.root.work("idle", instance_id="paced", reads_pace=True)
+    observe, sessions = busy.server.admission.observe_lag, busy.server.group.dispatcher.sessions
+    for lag_s in 0.3, 0.3, 0.3, 0:  # too few sessions to be the cause
+        observe(lag_s)
+    monkeypatch.setattr(admission, "UNPACED_MIN", 0)
+    for lag_s in 5, 0, 5, 0:  # single stalls
+        observe(lag_s)
+    assert len(sessions) == 3
+
+    for _ in range(5):
+        observe(0.3)
+
+    assert len(sessions) == 2
+    assert await end_of(idle.stream) == "OVERLOADED"
+    assert await red.report(seq=1, items=[{"lease": lease, "result": b""}]) == APPLIED

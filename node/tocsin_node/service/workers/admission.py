@@ -5,13 +5,16 @@ they take no pace, while the event loop is busy. Load is no reason to refuse a p
 retries would cost more than its session.
 
 A worker that is needed for imminent runs takes the place of an idle one, so no queue starves.
+Idle workers also give up their places if the leader can no longer keep up with their heartbeats.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 from collections.abc import Callable, Iterator
+from itertools import islice
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
@@ -37,6 +40,10 @@ LATE_MS = 2_000  # a refused worker that is this late no longer counts as waitin
 IDLE_AFTER_MS = 15_000  # since its last assignment
 CANDIDATES = 64  # sessions to examine for one that can yield
 ALARM_AFTER_MS = 10_000
+# Of the event loop. A reply takes several turns, and one that is late starts a search for a leader.
+LAG_S_MAX = 0.08
+SHED_SHARE = 0.25  # of the unpaced sessions, at once
+SHED_MAX = 150
 
 _BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
 _ALARM = (
@@ -59,6 +66,7 @@ class Admission:
         self._clock, self._dispatcher, self._limit = replica.clock, dispatcher, limit
         self._unpaced: dict[Session, End] = {}
         self._by_party = Holdings()
+        self._is_lagging = False
         self._waiting: dict[str, int] = {}  # until when each refused instance is expected
         self._refusing_since_ms = self._next_sweep_ms = 0
         replica.alarms.add("workers_refused", self._alarms, leader_only=True)
@@ -107,9 +115,23 @@ class Admission:
         if not (idle := list(filter(self._is_idle, some))):
             return False
         other = min(idle, key=lambda each: (self._is_needed(each), each.turn))
-        self._dispatcher.sessions.detach(other)
-        self._unpaced.pop(other)(self._defer(other, RequestError("OVERLOADED", _BUSY)))
+        self._send_away(other)
         return True
+
+    def observe_lag(self, lag_s: float) -> None:
+        """Ends some idle sessions if the loop is late twice in a row, before Raft is late too."""
+        was_lagging, self._is_lagging = self._is_lagging, lag_s > LAG_S_MAX
+        count = len(self._unpaced)
+        if was_lagging and self._is_lagging and count > UNPACED_MIN:
+            some = random.sample(list(self._unpaced), min(2 * SHED_MAX, count))
+            spare = (each for each in some if self._is_idle(each) and not self._is_needed(each))
+            most = min(math.ceil(count * SHED_SHARE), count - UNPACED_MIN, SHED_MAX)
+            for session in islice(spare, most):
+                self._send_away(session)
+
+    def _send_away(self, session: Session) -> None:
+        self._dispatcher.sessions.detach(session)
+        self._unpaced.pop(session)(self._defer(session, RequestError("OVERLOADED", _BUSY)))
 
     def _is_needed(self, session: Session) -> bool:
         dispatcher = self._dispatcher
