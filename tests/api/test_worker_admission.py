@@ -8,6 +8,7 @@ from tests.support.access import end_of, greeting, teams  # noqa: F401
 from tests.support.api import until
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import shares
+from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service.workers import admission, stream
 
 APPLIED = worker_pb2.COMPLETION_OUTCOME_APPLIED
@@ -152,16 +153,18 @@ async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(
     red, lease = await working(busy.root, "red")
     [idle] = await idle_workers(busy.root, 1)
     _paced = await busy.root.work("idle", instance_id="paced", reads_pace=True)
-    observe, sessions = busy.server.admission.observe_lag, busy.server.group.dispatcher.sessions
-    for lag_s in 0.3, 0.3, 0.3, 0:  # too few sessions to be the cause
-        observe(lag_s)
+    sessions = busy.server.group.dispatcher.sessions
+
+    def shed(behind_ms):
+        monkeypatch.setattr(SharedSlice, "full_for_ms", lambda _: behind_ms)
+        busy.server.admission.shed()
+
+    shed(1_000)  # too few sessions to be the cause
     monkeypatch.setattr(admission, "UNPACED_MIN", 0)
-    for lag_s in 5, 0, 5, 0:  # single stalls
-        observe(lag_s)
+    shed(100)
     assert len(sessions) == 3
 
-    for _ in range(5):
-        observe(0.3)
+    shed(1_000)
 
     assert len(sessions) == 2
     assert await end_of(idle.stream) == "OVERLOADED"

@@ -48,6 +48,24 @@ async def test_tasks_that_share_a_slice_take_turns_in_order():
     assert order == list(range(50)) * 3
 
 
+async def test_a_long_queue_for_a_shared_slice_keeps_its_order_and_shows_its_age():
+    shared, order, ages_ms = SharedSlice(HandClock()), [], []
+
+    async def handle_frames(number):
+        for _ in range(2):
+            await shared.admit()
+            order.append(number)
+            ages_ms.append(shared.full_for_ms())
+            if len(order) == 1:
+                freeze(0.3)
+            await asyncio.sleep(0)
+
+    await asyncio.gather(*map(handle_frames, range(350)))
+    assert order == list(range(350)) * 2
+    assert ages_ms[:350] == [0] + [300 - slicing.SHARED_SLICE_MS] * 349
+    assert shared.full_for_ms() == 0
+
+
 @pytest.mark.parametrize(
     ("used", "cause"),
     [

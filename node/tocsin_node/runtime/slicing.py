@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 
 SLICE_MS = 4  # of work between two turns of the event loop
 SHARED_SLICE_MS = 20  # the same for all tasks of a `SharedSlice` together
+RESUMED_MAX = 100  # of its tasks in one turn; waking more than fit would only cost time
 STEPS_PER_CHECK = 32  # cheap steps between two clock readings
 
 _T = TypeVar("_T")
@@ -74,28 +75,36 @@ class SharedSlice:
     def __init__(self, clock: ElapsedClock) -> None:
         self._elapsed_ms = clock.elapsed_ms
         self._end_ms: int | None = None  # None until the first step of a turn
-        self._arrivals = 0
+        self._arrivals = self._full_since_ms = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
 
     async def admit(self) -> None:
         """Returns in a turn that has time left. Waiting tasks resume in order of arrival."""
         arrival = self._arrivals = self._arrivals + 1
-        while self._end_ms is not None and self._elapsed_ms() >= self._end_ms:
+        is_behind = bool(self._waiting)
+        while is_behind or (self._end_ms is not None and self._elapsed_ms() >= self._end_ms):
+            is_behind = False
             next_turn = asyncio.get_running_loop().create_future()
             self._waiting.append((arrival, next_turn))
             await next_turn
         if self._end_ms is None:
-            self._end_ms = self._elapsed_ms() + SHARED_SLICE_MS
+            self._end_ms = self._full_since_ms = self._elapsed_ms() + SHARED_SLICE_MS
             asyncio.get_running_loop().call_soon(self._end_turn)
 
+    def full_for_ms(self) -> int:
+        """For how long every turn has left tasks waiting."""
+        return 0 if self._end_ms is None else max(0, self._elapsed_ms() - self._full_since_ms)
+
     def _end_turn(self) -> None:
-        waiting, self._waiting = self._waiting, []
+        self._waiting.sort()
+        waiting, self._waiting = self._waiting[:RESUMED_MAX], self._waiting[RESUMED_MAX:]
         if not waiting:
             self._end_ms = None
             return
         # The slice stays expired until just before they resume, so no newcomer can use it up.
+        self._end_ms = self._elapsed_ms()
         asyncio.get_running_loop().call_soon(self._resume)
-        for _, next_turn in sorted(waiting):
+        for _, next_turn in waiting:
             if not next_turn.done():
                 next_turn.set_result(None)
 

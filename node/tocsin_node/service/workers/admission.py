@@ -11,10 +11,8 @@ Idle workers also give up their places if the leader can no longer keep up with 
 from __future__ import annotations
 
 import contextlib
-import math
 import random
 from collections.abc import Callable, Iterator
-from itertools import islice
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
@@ -23,6 +21,7 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service.access.caller import ANONYMOUS, Caller
 from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.status import RETRY_AFTER_MS
@@ -40,10 +39,8 @@ LATE_MS = 2_000  # a refused worker that is this late no longer counts as waitin
 IDLE_AFTER_MS = 15_000  # since its last assignment
 CANDIDATES = 64  # sessions to examine for one that can yield
 ALARM_AFTER_MS = 10_000
-# Of the event loop. A reply takes several turns, and one that is late starts a search for a leader.
-LAG_S_MAX = 0.08
-SHED_SHARE = 0.25  # of the unpaced sessions, at once
-SHED_MAX = 150
+BEHIND_MS_MAX = 200  # for which frames may queue; a late reply starts a search for a leader
+SHED_AT_ONCE = 12
 
 _BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
 _ALARM = (
@@ -61,12 +58,14 @@ class Admission:
         busy: returns the recent share of its time that the event loop was not idle.
     """
 
-    def __init__(self, replica: Replica, dispatcher: Dispatcher, limit: NodeLimit) -> None:
+    def __init__(
+        self, replica: Replica, dispatcher: Dispatcher, limit: NodeLimit, frames: SharedSlice
+    ) -> None:
         self.busy: Callable[[], float] = lambda: 0.0
         self._clock, self._dispatcher, self._limit = replica.clock, dispatcher, limit
         self._unpaced: dict[Session, End] = {}
         self._by_party = Holdings()
-        self._is_lagging = False
+        self._frames = frames
         self._waiting: dict[str, int] = {}  # until when each refused instance is expected
         self._refusing_since_ms = self._next_sweep_ms = 0
         replica.alarms.add("workers_refused", self._alarms, leader_only=True)
@@ -111,23 +110,23 @@ class Admission:
             return True
         if not self._is_needed(session):
             return False
-        some = random.sample(list(self._unpaced), min(CANDIDATES, len(self._unpaced)))
-        if not (idle := list(filter(self._is_idle, some))):
+        if not (idle := self._some_idle()):
             return False
         other = min(idle, key=lambda each: (self._is_needed(each), each.turn))
         self._send_away(other)
         return True
 
-    def observe_lag(self, lag_s: float) -> None:
-        """Ends some idle sessions if the loop is late twice in a row, before Raft is late too."""
-        was_lagging, self._is_lagging = self._is_lagging, lag_s > LAG_S_MAX
-        count = len(self._unpaced)
-        if was_lagging and self._is_lagging and count > UNPACED_MIN:
-            some = random.sample(list(self._unpaced), min(2 * SHED_MAX, count))
-            spare = (each for each in some if self._is_idle(each) and not self._is_needed(each))
-            most = min(math.ceil(count * SHED_SHARE), count - UNPACED_MIN, SHED_MAX)
-            for session in islice(spare, most):
+    def shed(self) -> None:
+        """Ends a few idle sessions if frames keep queueing. Called many times a second."""
+        excess = len(self._unpaced) - UNPACED_MIN
+        if excess > 0 and self._frames.full_for_ms() > BEHIND_MS_MAX:
+            spare = [each for each in self._some_idle() if not self._is_needed(each)]
+            for session in spare[: min(excess, SHED_AT_ONCE)]:
                 self._send_away(session)
+
+    def _some_idle(self) -> list[Session]:
+        some = random.sample(list(self._unpaced), min(CANDIDATES, len(self._unpaced)))
+        return list(filter(self._is_idle, some))
 
     def _send_away(self, session: Session) -> None:
         self._dispatcher.sessions.detach(session)

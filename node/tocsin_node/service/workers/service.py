@@ -48,7 +48,7 @@ class WorkerService:
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases)
         limit = NodeLimit(replica, shares.WORKER_SESSIONS, SESSIONS_MAX)
-        self.admission = Admission(replica, dispatcher, limit)
+        self.admission = Admission(replica, dispatcher, limit, self.time_slice)
 
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext

@@ -184,6 +184,7 @@ class SessionStream:
     async def _write(self) -> None:
         while True:
             while self._outgoing:
+                await self._service.time_slice.admit()
                 frame, size_bytes = self._next_frame()
                 self._service.timers.writes(self)
                 await self._context.write(frame)
