@@ -242,14 +242,21 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     gc_tuning.set_thresholds()
     monitor = LoopMonitor(HostClock().elapsed_ms, observe)
     server.admission.busy = lambda: monitor.busy
+    server.admission.on_connected = server.handshakes.refund
     files = open_files.OpenFiles(server.node.id)
     server.group.replica.alarms.add("open_files", files.alarms)
     server.group.replica.alarms.add("connections", server.handshakes.alarms)
     _, port = split_address(server.node.listen_address("api"))
-    returns = server.group.dispatcher.sessions.returns
-    limit = partial(server.handshakes.limit, port, lambda: monitor.busy, returns.expect_unknown)
+    sessions = server.group.dispatcher.sessions
+    limit = partial(
+        server.handshakes.limit, port, lambda: monitor.busy, sessions.returns.expect_unknown
+    )
     return [
         keep_running(limit, "limiting handshakes"),
+        keep_running(
+            lambda: gc_tuning.collect_young(lambda: len(sessions) + server.relay.count),
+            "collecting young garbage",
+        ),
         keep_running(files.watch, "counting open files"),
         keep_running(monitor.run, "monitoring the event loop"),
         keep_running(

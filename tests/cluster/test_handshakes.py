@@ -55,6 +55,14 @@ def test_a_bearable_rate_is_not_limited(per_s, seconds, busy):
     assert (port.sinks, port.handshakes.alarms()) == (0, [])
 
 
+def test_handshakes_that_lead_to_sessions_are_not_limited():
+    port = Port()
+    for _ in range(20):
+        assert port.offer(80, 1, busy=1) == 80
+        for _ in range(80):
+            port.handshakes.refund()
+
+
 @pytest.mark.parametrize("load", [{"busy": 1}, {"step_ms": 125}])
 def test_a_busy_or_late_loop_lets_a_few_through_until_the_flood_ends(load):
     port = Port()

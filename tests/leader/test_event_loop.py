@@ -48,6 +48,21 @@ async def test_tasks_that_share_a_slice_take_turns_in_order():
     assert order == list(range(50)) * 3
 
 
+@virtual
+async def test_an_urgent_task_passes_a_limited_number_of_others(monkeypatch):
+    monkeypatch.setattr(slicing, "HEAD_START", 4)
+    shared, order = SharedSlice(HandClock()), []
+
+    async def handle_frame(number):
+        await shared.admit(urgent=number == 7)
+        order.append(number)
+        freeze(0.03)
+
+    await asyncio.gather(*map(handle_frame, range(8)))
+    assert order == [0, 1, 2, 3, 7, 4, 5, 6]
+
+
+@virtual
 async def test_a_long_queue_for_a_shared_slice_keeps_its_order_and_shows_its_age():
     shared, order, ages_ms = SharedSlice(HandClock()), [], []
 

@@ -20,6 +20,8 @@ from typing import Any
 YOUNG_ALLOCATIONS = 25_000
 # Every second collection includes the middle generation: 50,000 objects, in up to 40 ms.
 YOUNG_COLLECTIONS = 0
+MANY_STREAMS = 500
+YOUNG_EVERY_S = 1.0  # while there are that many
 NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
 POSTPONEMENTS_MAX = 23  # consecutive full collections that a leader skips
@@ -47,6 +49,18 @@ def untrack(references: Collection[Any]) -> None:
     to 150 ms per million records. A growing list stays young as long as little else is allocated.
     """
     ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(references))
+
+
+async def collect_young(streams: Callable[[], int]) -> None:
+    """Keeps the young generations small while there are many streams. Runs until cancelled.
+
+    Each frame replaces a stream's waiting objects. That adds no net allocations, so the objects of
+    all streams would gather for one long collection.
+    """
+    while True:
+        await asyncio.sleep(YOUNG_EVERY_S)
+        if streams() >= MANY_STREAMS:
+            gc.collect(1)
 
 
 async def collect_periodically(leads: Callable[[], bool], *, every_s: float = FULL_EVERY_S) -> None:

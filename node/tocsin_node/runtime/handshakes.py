@@ -43,6 +43,10 @@ class Handshakes:
         """Records a handshake. gRPC's threads call this one at a time."""
         self._begun += 1
 
+    def refund(self) -> None:
+        """Exempts a handshake that led to a session, since its caller will not dial again."""
+        self._seen += 1
+
     async def limit(
         self, port: int, busy: Callable[[], float], on_flood: Callable[[int], None]
     ) -> None:

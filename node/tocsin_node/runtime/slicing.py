@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice
+from operator import itemgetter
 from typing import Protocol, TypeVar
 
 SLICE_MS = 4  # of work between two turns of the event loop
 SHARED_SLICE_MS = 20  # the same for all tasks of a `SharedSlice` together
 RESUMED_MAX = 100  # of its tasks in one turn; waking more than fit would only cost time
+HEAD_START = 5_000  # earlier arrivals that an urgent task passes; finite, so that none starves
 STEPS_PER_CHECK = 32  # cheap steps between two clock readings
 
 _T = TypeVar("_T")
@@ -78,9 +80,10 @@ class SharedSlice:
         self._arrivals = self._full_since_ms = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
 
-    async def admit(self) -> None:
+    async def admit(self, *, urgent: bool = False) -> None:
         """Returns in a turn that has time left. Waiting tasks resume in order of arrival."""
-        arrival = self._arrivals = self._arrivals + 1
+        self._arrivals += 1
+        arrival = self._arrivals - HEAD_START * urgent
         is_behind = bool(self._waiting)
         while is_behind or (self._end_ms is not None and self._elapsed_ms() >= self._end_ms):
             is_behind = False
@@ -96,7 +99,7 @@ class SharedSlice:
         return 0 if self._end_ms is None else max(0, self._elapsed_ms() - self._full_since_ms)
 
     def _end_turn(self) -> None:
-        self._waiting.sort()
+        self._waiting.sort(key=itemgetter(0))
         waiting, self._waiting = self._waiting[:RESUMED_MAX], self._waiting[RESUMED_MAX:]
         if not waiting:
             self._end_ms = None

@@ -40,7 +40,7 @@ IDLE_AFTER_MS = 15_000  # since its last assignment
 CANDIDATES = 64  # sessions to examine for one that can yield
 ALARM_AFTER_MS = 10_000
 BEHIND_MS_MAX = 200  # for which frames may queue; a late reply starts a search for a leader
-SHED_AT_ONCE = 12
+SHED_AT_ONCE = 25
 
 _BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
 _ALARM = (
@@ -56,12 +56,14 @@ class Admission:
 
     Attributes:
         busy: returns the recent share of its time that the event loop was not idle.
+        on_connected: called when a worker that is not relayed begins to use its session.
     """
 
     def __init__(
         self, replica: Replica, dispatcher: Dispatcher, limit: NodeLimit, frames: SharedSlice
     ) -> None:
         self.busy: Callable[[], float] = lambda: 0.0
+        self.on_connected: Callable[[], None] = lambda: None
         self._clock, self._dispatcher, self._limit = replica.clock, dispatcher, limit
         self._unpaced: dict[Session, End] = {}
         self._by_party = Holdings()
@@ -136,11 +138,17 @@ class Admission:
         dispatcher = self._dispatcher
         return dispatcher.paces.has_imminent_runs(session) and dispatcher.sessions.is_first(session)
 
+    def is_working(self, session: Session) -> bool:
+        """Whether a worker holds a lease, or was recently given one."""
+        return (
+            self._clock.elapsed_ms() - session.assigned_ms[1] <= IDLE_AFTER_MS
+            or self._dispatcher.holders.count(session.instance_id) > 0
+        )
+
     def _is_idle(self, session: Session) -> bool:
         return (
             session.free() > 0
-            and self._clock.elapsed_ms() - session.assigned_ms[1] > IDLE_AFTER_MS
-            and not self._dispatcher.holders.count(session.instance_id)
+            and not self.is_working(session)
             and not self._dispatcher.sessions.expects_runs(session, soon=False)
         )
 

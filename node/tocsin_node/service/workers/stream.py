@@ -21,7 +21,7 @@ import asyncio
 import contextlib
 import logging
 from collections import deque
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -141,7 +141,9 @@ class SessionStream:
             if not self._was_cut or self._handler is None:
                 raise  # the worker disconnected, or the server is stopping
             self._handler.uncancel()
-            self._refusal = RequestError("OVERLOADED", "the worker is not reading its stream")
+            unread = RequestError("OVERLOADED", "the worker is not reading its stream")
+            is_deferred = self._refusal is not None and self._refusal.reason == "OVERLOADED"
+            self._refusal = self._refusal if is_deferred else unread  # keeps its retry delay
         finally:
             self._end()
             self._place.close()
@@ -176,6 +178,13 @@ class SessionStream:
             log.error("internal error while handling %s of worker %s", what, name, exc_info=error)
             self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
 
+    def _turn(self) -> Awaitable[None]:
+        """Waits for time to handle a frame. Workers that have work go first."""
+        service, session = self._service, self._session
+        return service.time_slice.admit(
+            urgent=session is not None and service.admission.is_working(session)
+        )
+
     def _name(self) -> str:
         return "?" if self._session is None else self._session.worker_id
 
@@ -184,7 +193,7 @@ class SessionStream:
     async def _write(self) -> None:
         while True:
             while self._outgoing:
-                await self._service.time_slice.admit()
+                await self._turn()
                 frame, size_bytes = self._next_frame()
                 self._service.timers.writes(self)
                 await self._context.write(frame)
@@ -395,10 +404,13 @@ class SessionStream:
                     "FIELD_INVALID", "no Hello received; it must be the first frame"
                 ) from None
             await self._service.time_slice.admit()
-            undelivered = await self._greet(first)
+            undelivered, is_new = await self._greet(first), not self._context.forwarded
             async for frame in frames:
                 self._hear()
-                await self._service.time_slice.admit()
+                if is_new:  # The Welcome has arrived in time.
+                    is_new = False
+                    self._service.admission.on_connected()
+                await self._turn()
                 if self._ended:
                     return
                 if undelivered:
