@@ -28,7 +28,7 @@ def main() -> None:
     add("--jobs", type=int, default=300_000)
     add("--teams", type=int, default=2_000)
     add("--workers", type=int, default=2_000, help="each has 8 slots")
-    add("--store-rate", type=int, default=6_000, help="jobs per second to store and archive")
+    add("--store-rate", type=int, default=2_500, help="jobs per second to store and archive")
     options = parser.parse_args()
     plain = asyncio.run(measure(options))
     archived = asyncio.run(measure(options, apart_s=int(1.6 * plain["herd_s"] + LEAD_S)))

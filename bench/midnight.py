@@ -30,7 +30,7 @@ def main() -> None:
     add("--workers", type=int, default=2_000, help="each has 8 slots")
     add("--aged", action="store_true", help="then time doctor, and a restart of all nodes")
     add("--rest", type=float, default=25, help="seconds between the herd and those")
-    add("--store-rate", type=int, default=8_000, help="jobs per second to allow for storing")
+    add("--store-rate", type=int, default=5_000, help="jobs per second to allow for storing")
     add("--version", default="", help="a commit or checkout whose nodes to run")
     add("--settings", default="", help="YAML to append to the cluster file")
     asyncio.run(measure(parser.parse_args()))
