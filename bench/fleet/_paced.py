@@ -43,7 +43,7 @@ class Paced(Scripted):
             super()._expect_first_frame()
 
     async def _find_successor(self, silent: Link) -> None:
-        if not self._is_in_crowd():
+        if self._slow_dials is None and not self._is_in_crowd():
             await super()._find_successor(silent)
 
     def _pause_s(self, failure: Failure, pause_s: float) -> float:

@@ -114,7 +114,8 @@ async def overload(options: Namespace) -> Found:
 
         carried = offered()
         while carried == offered():
-            carried = (await offer(carried + STEP, STEP_PER_S, options.seconds / 3))["connected"]
+            step = await offer(carried + STEP, STEP_PER_S, options.seconds / 3)
+            carried = max(carried, step["connected"])
         found = {"carried": carried}
         found["twice"] = await offer(2 * carried, options.rate, options.seconds)
         teams = range(busy.size, min(options.teams, offered()), 20)

@@ -37,7 +37,7 @@ class Dialler:
 async def test_it_waits_longer_and_longer_without_connections_until_its_first_session():
     worker = Dialler()
     assert await worker.fail(2) <= 1
-    assert worker.stream.suspects_silence
+    assert not worker.stream.suspects_silence
     assert [await worker.fail(2) for _ in range(6)] == [4, 9, 16, 25, 30, 30]
     assert not worker.stream.suspects_silence
     assert worker.pool.close_unused.await_count == worker.pool.stop_polling.call_count == 6

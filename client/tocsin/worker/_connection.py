@@ -155,7 +155,7 @@ class Connection:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
         stream = self._pool.session(await self._pool.choose(self._avoid))
-        stream.suspects_silence = not self._is_in_crowd()
+        stream.suspects_silence = self._slow_dials is None and not self._is_in_crowd()
         within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
         if self.pace is not None:
             hello.fleet_return.FromSeconds(round(self.pace.fleet_return))

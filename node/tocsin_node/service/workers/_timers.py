@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol
 
-from tocsin_node.runtime.slicing import ElapsedClock, TimeSlice
+from tocsin_node.runtime.slicing import SHARED_SLICE_MS, ElapsedClock, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
 PULSE_S = 0.5  # interval between checks for a silent worker
@@ -117,7 +117,8 @@ class SessionTimers:
         written_ms, now_ms = self._written_ms, self._clock.elapsed_ms()
         left_ms = next(iter(written_ms.values()), now_ms) + KEEPALIVE_MS - now_ms
         await asyncio.sleep(max(left_ms, KEEPALIVE_STEP_MS) / 1_000)
-        idle_ms, time_slice = self._clock.elapsed_ms() - KEEPALIVE_MS, TimeSlice(self._clock)
+        idle_ms = self._clock.elapsed_ms() - KEEPALIVE_MS
+        time_slice = TimeSlice(self._clock, SHARED_SLICE_MS)
         while written_ms and written_ms[stream := next(iter(written_ms))] <= idle_ms:
             self.writes(stream)
             stream.keep_alive()

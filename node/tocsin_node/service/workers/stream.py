@@ -21,7 +21,7 @@ import asyncio
 import contextlib
 import logging
 from collections import deque
-from collections.abc import AsyncIterable, Awaitable, Sequence
+from collections.abc import AsyncIterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -178,12 +178,8 @@ class SessionStream:
             log.error("internal error while handling %s of worker %s", what, name, exc_info=error)
             self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
 
-    def _turn(self) -> Awaitable[None]:
-        """Waits for time to handle a frame. Workers that have work go first."""
-        service, session = self._service, self._session
-        return service.time_slice.admit(
-            urgent=session is not None and service.admission.is_working(session)
-        )
+    def _is_working(self) -> bool:
+        return self._session is not None and self._service.admission.is_working(self._session)
 
     def _name(self) -> str:
         return "?" if self._session is None else self._session.worker_id
@@ -193,7 +189,9 @@ class SessionStream:
     async def _write(self) -> None:
         while True:
             while self._outgoing:
-                await self._turn()
+                # A worker that hears nothing leaves, which only an idle one can afford.
+                if not self._is_working():
+                    await self._service.time_slice.admit()
                 frame, size_bytes = self._next_frame()
                 self._service.timers.writes(self)
                 await self._context.write(frame)
@@ -410,7 +408,7 @@ class SessionStream:
                 if is_new:  # The Welcome has arrived in time.
                     is_new = False
                     self._service.admission.on_connected()
-                await self._turn()
+                await self._service.time_slice.admit(urgent=self._is_working())
                 if self._ended:
                     return
                 if undelivered:
