@@ -28,9 +28,6 @@ from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
 WRITE_EVERY_S = 1.5  # not whole, or the write for one second's jobs would delay those of another
-# The feed estimates memory, about three times the encoded size. Each write changes index pages of
-# every namespace in it, so full batches cost less.
-GATHERED_BYTES = 3 * BATCH_BYTES
 RETRY_S = 2.0
 ANSWER_S = 3.0  # for a process to become free, start and answer, besides a query's own time
 STOP_S = 2.0  # for each of flushing and ending the processes
@@ -195,7 +192,7 @@ class Archive:
             self._feed.arrived.clear()
             if not self._feed.entries:
                 await self._feed.arrived.wait()
-            if self._is_own and self._feed.size_bytes < GATHERED_BYTES:
+            if self._is_own and self._feed.size_bytes < BATCH_BYTES:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(WRITE_EVERY_S - self.lag_ms / 1_000):
                         await self._wanted.wait()
@@ -217,7 +214,7 @@ class Archive:
             await self._prompt.call(removing.leave_other_cluster, state.incarnation)
         self._is_own = True
         sizes = accumulate(entry.size_bytes for entry in islice(entries, ENTRIES_AT_ONCE))
-        count = max(1, sum(1 for _ in takewhile(lambda size: size <= GATHERED_BYTES, sizes)))
+        count = max(1, sum(1 for _ in takewhile(lambda size: size <= BATCH_BYTES, sizes)))
         await self.write_entries(list(islice(entries, count)))
         self._feed.remove(count)
         self._progress_ms = self._replica.clock.elapsed_ms()
