@@ -6,12 +6,13 @@ import signal
 import subprocess
 import sys
 import time
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support.leader import HandClock, freeze, virtual
 from tocsin_node.clock import HostClock
-from tocsin_node.runtime import slicing
+from tocsin_node.runtime import gc_tuning, slicing
 from tocsin_node.runtime.loop_monitor import LoopMonitor, StallCause, Usage
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
@@ -46,6 +47,16 @@ async def test_tasks_that_share_a_slice_take_turns_in_order():
     longest_ms = await longest_turn_ms(asyncio.gather(*map(handle_frames, range(50))))
     assert longest_ms == slicing.SHARED_SLICE_MS
     assert order == list(range(50)) * 3
+
+
+@virtual
+async def test_young_garbage_is_collected_often_only_with_many_streams(monkeypatch):
+    generations, streams = [], iter([10] * 4 + [200] * 4)
+    monkeypatch.setattr(gc_tuning, "gc", SimpleNamespace(collect=generations.append))
+    task = asyncio.create_task(gc_tuning.collect_young(lambda: next(streams)))
+    await asyncio.sleep(8.5)
+    task.cancel()
+    assert generations == [0, 0, 0, 1]
 
 
 @virtual

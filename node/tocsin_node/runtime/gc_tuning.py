@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
+import itertools
 import logging
 from collections.abc import Callable, Collection
 from typing import Any
@@ -20,8 +21,9 @@ from typing import Any
 YOUNG_ALLOCATIONS = 25_000
 # Every second collection includes the middle generation: 50,000 objects, in up to 40 ms.
 YOUNG_COLLECTIONS = 0
-MANY_STREAMS = 500
+MANY_STREAMS = 150  # fewer than an overloaded leader keeps
 YOUNG_EVERY_S = 1.0  # while there are that many
+MIDDLE_EVERY = 4  # of those collections; a call that survives one may leave old garbage
 NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
 POSTPONEMENTS_MAX = 23  # consecutive full collections that a leader skips
@@ -55,12 +57,13 @@ async def collect_young(streams: Callable[[], int]) -> None:
     """Keeps the young generations small while there are many streams. Runs until cancelled.
 
     Each frame replaces a stream's waiting objects. That adds no net allocations, so the objects of
-    all streams would gather for one long collection.
+    all streams would gather for one long collection. Refused calls leave cycles that are slow to
+    free, and gather too.
     """
-    while True:
+    for count in itertools.count(1):
         await asyncio.sleep(YOUNG_EVERY_S)
         if streams() >= MANY_STREAMS:
-            gc.collect(1)
+            gc.collect(0 if count % MIDDLE_EVERY else 1)
 
 
 async def collect_periodically(leads: Callable[[], bool], *, every_s: float = FULL_EVERY_S) -> None:
