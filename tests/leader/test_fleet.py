@@ -145,7 +145,7 @@ async def test_heartbeat_answers_do_not_queue_behind_incoming_frames(monkeypatch
     async with Node() as node:
         workers = await greeted(node, 20)
         # Each turn in the shared slice comes after the frames of all other sessions.
-        monkeypatch.setattr(node.service.time_slice, "admit", lambda: asyncio.sleep(0.1))
+        monkeypatch.setattr(node.service.time_slice, "admit", lambda **_: asyncio.sleep(0.1))
         for worker in workers:
             worker.beat()
         acks = await asyncio.gather(*(w.next("heartbeat_ack", within_s=0.3) for w in workers))

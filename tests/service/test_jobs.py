@@ -45,7 +45,9 @@ async def update(stubs: Stubs, changed: job_pb2.Job, **fields: Any) -> Any:
 
 
 async def test_a_created_job_can_be_read(one: Stubs) -> None:
-    created = await create(one, schedules=[every(HOUR)], labels={"team": "pay"}, payload=b"{}")
+    created = await create(
+        one, handler="report", schedules=[every(HOUR)], labels={"team": "pay"}, payload=b"{}"
+    )
     assert created.name == "default/report"
     assert created.uid == created.etag > 0
     assert created.next_fire_time.seconds - created.create_time.seconds in (HOUR - 1, HOUR)
@@ -107,10 +109,10 @@ async def test_validate_only_stores_nothing(one: Stubs) -> None:
     proposed = (await one.jobs.CreateJob(request)).job
     assert (proposed.name, proposed.uid, proposed.queue) == ("default/report", 0, "default")
     assert await names(one) == []
-    existing = await create(one)
+    existing = await create(one, handler="report")
     refused = await refusal(one.jobs.CreateJob(request))
     assert refused.reason == "JOB_EXISTS"
-    answer = await update(one, job(queue="other"), validate_only=True)
+    answer = await update(one, job(handler="report", queue="other"), validate_only=True)
     assert (answer.changed, answer.job.queue) == (True, "other")
     assert await get(one, "report") == existing
 
