@@ -58,7 +58,7 @@ async def leader_failure(company: Company, fault: str, *fleets: Fleet) -> AsyncI
     yield found
     await until("the next tick", lambda: company.ticks(began + 0.1))
     expected = sum(each.size for each in fleets)
-    while (status := await company.status()).worker_count < expected and time.time() < began + 150:  # noqa: ASYNC110
+    while (status := await company.status()).worker_count < expected and time.time() < began + 200:  # noqa: ASYNC110
         await asyncio.sleep(0.5)
     found["gap_s"], found["back_s"] = company.longest_gap_s(began), round(time.time() - began, 1)
     found["missing"] = max(0, expected - status.worker_count)

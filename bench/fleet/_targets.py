@@ -49,7 +49,8 @@ async def _with_fleet(options: Namespace) -> Found:
 async def _other(options: Namespace) -> Found:
     async with running(options.teams, version=options.against) as company:
         await company.start_tick()
-        fleet = await company.start_workers(options.workers // 10, per_s=100).connected()
+        # Release 0.4.0 collapses if they arrive much faster.
+        fleet = await company.start_workers(options.workers // 10, per_s=30).connected()
         await asyncio.sleep(options.seconds / 6)
         return await period(company, options.seconds / 3, fleet)
 

@@ -245,7 +245,8 @@ def _stop(company: Company) -> None:
         company.scratch.kill(name)
     (logs := ROOT / "build/bench-fleet").mkdir(parents=True, exist_ok=True)
     for log in company.scratch.folder.glob("*.log"):
-        (logs / log.name).write_bytes(log.read_bytes())
+        with (logs / log.name).open("ab") as kept:  # A scenario can start several companies.
+            kept.write(log.read_bytes())
 
 
 async def until(what: str, condition: Callable[[], object], patience_s: float = 120.0) -> None:

@@ -75,7 +75,7 @@ def test_a_busy_or_late_loop_lets_a_few_through_until_the_flood_ends(load):
     assert (port.sinks, port.handshakes.alarms()) == (0, [])
 
 
-@pytest.mark.parametrize(("lasted_ms", "allowed_ms"), [(0, 10_000), (600_000, 100_000)])
+@pytest.mark.parametrize(("lasted_ms", "allowed_ms"), [(0, 10_000), (600_000, 160_000)])
 def test_no_host_is_missing_while_it_may_have_been_turned_away(lasted_ms, allowed_ms):
     clock = SimpleNamespace(elapsed_ms=lambda: 0)
     returns = Returns(clock)

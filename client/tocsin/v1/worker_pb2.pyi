@@ -420,7 +420,7 @@ class Hello(_message.Message):
 
     @_builtins.property
     def fleet_return(self) -> _duration_pb2.Duration:
-        """The `Pace.fleet_return` of the previous session, if it had one. At most 100 seconds are used."""
+        """The `Pace.fleet_return` of the previous session, if it had one. At most 160 seconds are used."""
 
     def __init__(
         self,
@@ -476,7 +476,7 @@ class Pace(_message.Message):
     @_builtins.property
     def return_after(self) -> _duration_pb2.Duration:
         """How long a worker without leases waits before it reconnects, so that those with work reach a new
-        leader first. At most 60 seconds.
+        leader first. At most 120 seconds.
         """
 
     @_builtins.property

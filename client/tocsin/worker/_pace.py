@@ -9,7 +9,7 @@ from tocsin import _convert
 from tocsin.v1 import worker_pb2
 
 INTERVAL_MAX = 30.0  # seconds
-RETURN_AFTER_MAX = 60.0  # seconds
+RETURN_AFTER_MAX = 120.0  # seconds
 
 
 class Pace(NamedTuple):

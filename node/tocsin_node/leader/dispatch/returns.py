@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tocsin_node.leader.dispatch.sessions import Session
 
 CONNECT_MS = 10_000  # allowed for noticing a silent node, finding the leader and connecting
-FLEET_RETURN_MS_MAX = 100_000
+FLEET_RETURN_MS_MAX = 160_000
 EXPECTED_MAX = 20_000  # beyond this many workers, the oldest are forgotten
 
 
