@@ -163,8 +163,9 @@ async def test_the_first_frame_must_be_hello_and_come_soon() -> None:
         with pytest.raises(RequestError, match="hello"):
             await hasty.call
         mute = node.worker()
-        with pytest.raises(RequestError, match="Hello"):
+        with pytest.raises(RequestError, match="Hello") as late:
             await mute.call
+        assert late.value.reason == "WORKER_SILENT"  # Workers retry this, however often it repeats.
 
 
 @virtual

@@ -37,8 +37,8 @@ URGENT_PAUSE_MAX = 0.2
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code. It retries other errors forever.
-# One fatal error is not enough, because a valid worker can be rejected if its process freezes
-# during the handshake.
+# One fatal error is not enough, because nodes of 0.4.0 and earlier reject a valid worker that
+# freezes during the handshake.
 REFUSALS_MAX = 2
 _FATAL = frozenset(
     {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}

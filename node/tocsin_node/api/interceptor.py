@@ -6,6 +6,7 @@ That is always the leader of this port's shard, whichever shard has answered.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -189,7 +190,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             raise error
         if isinstance(error, ForwardedError):
             passed = error.error
-            await call.abort(passed.code(), passed.details() or "", self._passed_metadata(passed))
+            await _abort(call, passed.code(), passed.details() or "", self._passed_metadata(passed))
         refusal = self._router.error_for(error, method, request)
         context = call_context(call, streaming=True)
         self._guard.note_error(method, refusal, context)
@@ -227,8 +228,21 @@ async def abort(
     """Ends a gRPC call with the error's code, message and details, and extra trailing metadata."""
     status = to_status(error)
     details = (DETAILS_KEY, status.SerializeToString())
-    await call.abort(_GRPC_CODES[status.code], status.message, (*trailing, details))
+    await _abort(call, _GRPC_CODES[status.code], status.message, (*trailing, details))
+
+
+async def _abort(call: Any, code: grpc.StatusCode, message: str, trailing: Metadata) -> NoReturn:
+    try:
+        await call.abort(code, message, trailing)
+    except grpc.aio.AbortError as error:
+        asyncio.get_running_loop().call_soon(_drop_frames, error)
+        raise
     raise AssertionError("abort always raises")
+
+
+def _drop_frames(error: BaseException) -> None:
+    """gRPC stores the error in its call, which the error's frames would keep alive in a cycle."""
+    error.__traceback__ = error.__context__ = None
 
 
 async def _decode_each(parse: Parse, frames: AsyncIterable[bytes]) -> AsyncIterator[Message]:

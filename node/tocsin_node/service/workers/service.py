@@ -61,6 +61,7 @@ class WorkerService:
         try:
             await stream.run()
         finally:
+            stream.release()
             await self.timers.remove(stream)
             if not self.timers:
                 await self.heartbeats.clear()

@@ -157,6 +157,11 @@ class SessionStream:
         if self._refusal is not None:
             raise self._refusal
 
+    def release(self) -> None:
+        """Breaks the cycles of an ended stream, because a leader rarely collects old garbage."""
+        self._session = self._refusal = self._handler = None
+        del self._checkpoints, self._requests, self._context
+
     def _leave(self, session: Session) -> None:
         dispatcher, pace = self._service.dispatcher, self._pace
         dispatcher.sessions.detach(session)
@@ -399,7 +404,7 @@ class SessionStream:
                     first = await anext(frames)
             except TimeoutError:
                 raise RequestError(
-                    "FIELD_INVALID", "no Hello received; it must be the first frame"
+                    "WORKER_SILENT", f"no Hello arrived within {HELLO_WITHIN_S:g} s"
                 ) from None
             await self._service.time_slice.admit()
             undelivered, is_new = await self._greet(first), not self._context.forwarded
