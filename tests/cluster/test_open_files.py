@@ -34,11 +34,15 @@ async def test_too_many_connections_leave_files_for_the_disk(tmp_path):
     async def has_none():
         return not await has_alarm()
 
+    async def is_logged():
+        return "at most 200 connections" in (tmp_path / "n1.log").read_text()
+
     try:
         async with cluster.client() as client:
             await cluster.leader(client)
             assert resource.prlimit(pid, resource.RLIMIT_NOFILE) == (LIMIT, LIMIT)
             assert await has_none()
+            await cluster.until("the low limit is logged", is_logged)
             with contextlib.ExitStack() as stack:
                 for _ in range(LIMIT):
                     last = stack.enter_context(socket.create_connection(address, timeout=20))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import resource
 
@@ -12,6 +13,9 @@ RESERVED = 256  # for Raft's links, the journal, snapshots, metrics and calls to
 CEILINGS = (1_048_576, 10_240)
 COUNT_EVERY_S = 10.0
 ALARM_SHARE = 0.9  # of `connections_max`
+FEW_CONNECTIONS = 500  # a lower limit is logged at the start
+
+log = logging.getLogger(__name__)
 
 
 def raise_limit() -> None:
@@ -38,15 +42,22 @@ class OpenFiles:
         self._node_id, self._most, self._count = node_id, connections_max(), 0
 
     async def watch(self) -> None:
+        """Also logs a shortage, because callers may be unable to connect and read the alarm."""
+        was_short = False
         while True:
             with contextlib.suppress(OSError):
                 self._count = len(await asyncio.to_thread(os.listdir, "/dev/fd"))
+            is_short = self._most < FEW_CONNECTIONS or bool(self.alarms())
+            if is_short and not was_short:
+                log.warning("%s", self._shortage())
+            was_short = is_short
             await asyncio.sleep(COUNT_EVERY_S)
 
     def alarms(self) -> list[str]:
-        if self._count < ALARM_SHARE * self._most:
-            return []
-        return [
+        return [self._shortage()] if self._count >= ALARM_SHARE * self._most else []
+
+    def _shortage(self) -> str:
+        return (
             f"node {self._node_id} is short of open files, and accepts at most {self._most:,} "
             "connections; raise its hard limit (LimitNOFILE or ulimit -Hn) and restart it"
-        ]
+        )
