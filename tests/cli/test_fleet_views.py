@@ -30,6 +30,7 @@ def fleet(client):
     [
         ("", range(250), ""),
         ("--queue q1", range(1, 250, 2), ""),
+        ("--search q1", range(1, 250, 2), ""),
         ("--state draining", [7], ""),
         ("--search N=249", [249], ""),
         ("--search n=24", [24], ""),
@@ -62,6 +63,7 @@ def test_workers_are_grouped(tocsin):
 
 def test_an_empty_list_names_its_queue(tocsin):
     assert tocsin("worker", "list", "--queue", "q99").stderr == "none on queue q99\n"
+    assert tocsin("worker", "list", "--page", "9").stderr == "there is no page 9; the last is 3\n"
 
 
 def test_hosts_are_filtered_and_grouped(tocsin):
@@ -81,5 +83,9 @@ def test_doctor_prints_the_worst_of_many_findings_and_can_search_them(tocsin, mo
     assert "and 41 more" in lines[-1]
     assert len(json.loads(tocsin("doctor", "-o", "json").stdout)["findings"]) == 51
     assert len(tocsin("doctor", "--search", "queues").stdout.splitlines()) == 51
+    assert tocsin("doctor", "--search", "zzz").stderr.splitlines() == [
+        "nothing matches",
+        "note: --search hides checks that failed or could not run: 1",
+    ]
     one = tocsin("doctor", "--search", "q49")
     assert (len(one.stdout.splitlines()), one.exit_code) == (1, 8)

@@ -88,7 +88,7 @@ class Listing:
             size = PAGE_ROWS if self.page or is_for_reading else 0
         end = page * (size := size or len(rows))
         if rows:
-            empty = f"there is no page {page}"
+            empty = f"there is no page {page}; the last is {-(-len(rows) // size)}"
         elif self.state or self.search:
             empty = "nothing matches"
         elif self.queue:

@@ -146,13 +146,15 @@ def list_(settings: Settings, /, **options: Any) -> None:
     with settings.client() as client:
         found, returning = client._list_fleet(with_lost=True, queue=listing.queue)
     if returning:
-        _output.note("note: workers may still be returning after a change of leader")
+        _output.note("note: workers may still be returning after a failover or overload")
         empty = "no workers yet"
     workers = [
         each
         for each in found
         if listing.matches(
-            _state(each), (each.worker_id, each.host, each.sdk, *each.handlers), each.labels
+            _state(each),
+            (each.worker_id, each.host, each.sdk, *each.queues, *each.handlers),
+            each.labels,
         )
     ]
     if listing.group_by:

@@ -42,7 +42,8 @@ def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None, searc
       tocsin doctor --node n1 -c tocsin/cluster.yaml
     """
     findings = list(survey_host(settings, node) if node else survey_cluster(settings))
-    healthy = all(each.level in (Level.OK, Level.WARNING) for each in findings)
+    failures = _failures(findings)
+    healthy = not failures
     findings = [
         each
         for each in findings
@@ -57,8 +58,16 @@ def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None, searc
         name="healthy" if healthy else "unhealthy",
         text=lambda: _print(findings, wide=settings.output == "wide" or bool(search)),
     )
+    if not findings:
+        _output.note("nothing matches")
+    if hidden := failures - _failures(findings):
+        _output.note(f"note: --search hides checks that failed or could not run: {hidden}")
     if not healthy:
         ctx.exit(EXIT_DEGRADED)
+
+
+def _failures(findings: Sequence[Finding]) -> int:
+    return sum(each.level not in (Level.OK, Level.WARNING) for each in findings)
 
 
 def _print(findings: Sequence[Finding], *, wide: bool) -> None:

@@ -274,12 +274,20 @@ def states(asked: StateDigest, found: Mapping[str, StateDigest | None]) -> Itera
 
 
 def queues(
-    found: Iterable[Queue], workers: Sequence[WorkerInfo], unheard: Iterable[StallGroup]
+    found: Iterable[Queue],
+    workers: Sequence[WorkerInfo],
+    unheard: Iterable[StallGroup],
+    *,
+    returning: bool = False,
 ) -> list[Finding]:
     senders = {
         each.stall.subject: each.stall.fix for each in unheard if each.stall.kind == "no_sender"
     }
     served = {queue for worker in workers if not worker.draining for queue in worker.queues}
+    unserved = [queue for queue in found if queue.name not in served and not queue.paused]
+    if unserved and returning:
+        text = f"workers may still be returning; queues without one so far: {len(unserved):,}"
+        return [Finding("queues", "cluster", text, Level.WARNING, "repeat this in three minutes")]
     return [
         graded(
             "queues",
@@ -291,8 +299,7 @@ def queues(
             fix=senders.get(queue.name)
             or f"start a worker, such as tocsin worker shell --queue {quote(queue.name)}",
         )
-        for queue in found
-        if queue.name not in served and not queue.paused
+        for queue in unserved
     ] or [Finding("queues", "cluster", "every active queue has a worker")]
 
 

@@ -104,7 +104,8 @@ def _survey_bindings(settings: Settings) -> Iterator[Finding]:
 def _survey_work(settings: Settings) -> Iterator[Finding]:
     with settings.client() as client:
         try:
-            found, workers = list(client.list_queues()), client.list_workers()
+            found = list(client.list_queues())
+            workers, returning = client._list_fleet(with_lost=False, queue="")
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
@@ -114,12 +115,12 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
             undone = client.list_stalls(undone=True)
             exposed = client.list_stalls(short_leases=True)
         except ApiError as error:
-            yield from _checks.queues(found, workers, ())
+            yield from _checks.queues(found, workers, (), returning=returning)
             yield from _checks.hosts(workers)
             fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
             yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)
             return
-    yield from (queues := _checks.queues(found, workers, unheard))
+    yield from (queues := _checks.queues(found, workers, unheard, returning=returning))
     yield from _checks.hosts(workers)
     yield from _checks.stalls(stalls, queues)
     yield from _checks.job_warnings("notifications", unheard)
