@@ -161,8 +161,10 @@ clean: ## remove environments, caches and build output
 
 # The lock file includes the build backend, so every dependency is pinned. The source is compiled
 # because tests start hundreds of processes, which may be set not to write bytecode.
+# An existing environment keeps its Python: creating another over it would mix the two.
 .venv/.installed: requirements.lock pyproject.toml
-	$(PYTHON) -m venv .venv
+	test -x $(BIN)/python || $(PYTHON) -m venv .venv
+	test -x $(BIN)/pip || $(BIN)/python -m ensurepip --default-pip
 	$(BIN)/python $(PIP_INSTALL) -r requirements.lock
 	$(BIN)/python $(PIP_INSTALL) --no-build-isolation --editable .
 	$(BIN)/python -m pip check --quiet
