@@ -50,7 +50,6 @@ LONG_FIRST = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=tiers.TIERS, help="run one tier; see tests/tiers.py")
-    parser.addini("fail_on_leftovers", "see tests/leftovers.py", type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,7 +1,4 @@
-"""Reports the threads and child processes that a test file leaves behind.
-
-With pytest's option `fail_on_leftovers`, they also fail the teardown of the file's last test.
-"""
+"""Fails the teardown of a file's last test if the file leaves a thread or child process behind."""
 
 import contextlib
 import os
@@ -11,9 +8,12 @@ from pathlib import Path
 
 import pytest
 
-GRACE_S = 0.5  # for those that have been told to end
+from tocsin._supervisor import pool
+
+GRACE_S = 10  # for those that have been told to end
 # Libraries start these once and share them, for as long as the process lives.
 SHARED = ("(_poll_wrapper)", "multiprocessing.resource_tracker", "multiprocessing.forkserver")
+SHARED += ("thread ThreadPoolExecutor-",)  # Apprise's pools have no name
 # Threads of Tocsin's own pools. A reaper's process is reported by itself.
 SHARED += ("thread audit_", "thread tocsin-idle", "thread monitor-reaper")
 
@@ -60,13 +60,15 @@ class Leftovers:
         finally:
             left = self._new() if is_last else []
             item.user_properties += [("leftover", text) for text in left]
-        if left and item.config.getini("fail_on_leftovers"):
+        if left:
             pytest.fail(f"this file left behind: {'; '.join(left)}", pytrace=False)
         return result
 
     def _new(self):
         deadline = time.monotonic() + GRACE_S
         while (found := alive()).keys() - self._known and time.monotonic() < deadline:
+            while pool._idle:  # Monitors wait for the next attempt, whichever worker runs it.
+                pool._idle.pop().close()
             time.sleep(0.05)
         known, self._known = self._known, set(found)
         return [text for key, text in found.items() if key not in known]

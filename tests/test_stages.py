@@ -110,11 +110,13 @@ def test_the_summary_has_the_times_of_files_and_a_command_that_repeats_a_failure
     assert "= 1 failed in" in run("--stage", "a", output.splitlines()[-1])[1]
 
 
-@pytest.mark.parametrize(("options", "code"), [("-n 1", 0), ("-o fail_on_leftovers=true", 1)])
-def test_a_file_that_leaves_a_thread_or_process_is_named(options, code):
-    Path("test_leaking.py").write_text(LEAKING)
+@pytest.mark.parametrize("options", ["-n 1", ""])
+def test_a_file_that_leaves_a_thread_or_process_fails(options):
+    Path("test_leaking.py").write_text(
+        f"{LEAKING}\nfrom tests import leftovers\nleftovers.GRACE_S = 0.5"
+    )
     Path("test_tidy.py").write_text("def test_tidy(): ...")
     found, output = run("--stage", "a", f"{PYTEST} {options}")
-    assert found == code
+    assert found == 1
     left = re.findall(r"(?m)^test_(\w+)\.py: (thread|process) .*?(\w+)$", output)
     assert left == [("leaking", "thread", "forgotten"), ("leaking", "process", "cat")]

@@ -281,12 +281,14 @@ class Cluster:
     def __init__(self, embedded: EmbeddedCluster) -> None:
         self._embedded = embedded
         self._served: list[tuple[Worker, ShardSessions, concurrent.futures.Future[None]]] = []
+        self._sync_clients: list[Client] = []
         self.handler_errors: list[HandlerError] = []
         self.client = AsyncClient(self._pool())
 
     def sync_client(self) -> Client:
-        """Returns a new blocking `Client` for this cluster. Use it in a `with` block."""
-        return Client(self._pool())
+        """Returns a new blocking `Client` for this cluster. It closes with the cluster."""
+        self._sync_clients.append(client := Client(self._pool()))
+        return client
 
     @staticmethod
     def embedded(
@@ -332,6 +334,8 @@ class Cluster:
                 error = error.exceptions[-1]
             error.add_note(f"Handlers raised:\n{told}")
         concurrent.futures.wait([future for _, _, future in self._served], CLOSE_WITHIN)
+        for client in self._sync_clients:
+            client.close()
         self._embedded.close()
 
     async def __aenter__(self) -> Self:

@@ -312,8 +312,8 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
             await send({"region": "eu"})
     with pytest.raises(ValueError, match="args cannot be sent as JSON"):
         await client.apply_job(handler=send_report, args={"region": object()})
-    with pytest.raises(tocsin.NotAHandler):
-        tocsin.Client(["127.0.0.1:1"]).apply_job(handler=undeclared)
+    with pytest.raises(tocsin.NotAHandler), tocsin.Client(["127.0.0.1:1"]) as blocking:
+        blocking.apply_job(handler=undeclared)
     await client.close()
 
 
