@@ -78,6 +78,19 @@ def test_mistakes_are_named(keys, error, message):
         built(**{"handler": "h", **keys})
 
 
+def test_a_label_may_be_a_number_as_in_a_file():
+    assert built(handler="h", labels={"customer": 42}).labels == {"customer": "42"}
+
+
+def test_mistakes_in_waiting_are_explained(client):
+    client.apply_job("unserved", handler="h", queue="defualt")
+    run = client.trigger("unserved")
+    with pytest.raises(TypeError, match="timeout: got '1s', expected a number of seconds"):
+        run.wait(timeout="1s")
+    with pytest.raises(TimeoutError, match=f"no worker offers|tocsin run get {run.name}"):
+        run.wait(timeout=0.01)
+
+
 def test_the_warnings_of_a_file_are_returned(client):
     keys = {"every": "1d", "start": "2030-01-01 09:00", "tz": "Europe/Berlin"}
     (warning,) = client.apply_job("warned", command="date", **keys).job.warnings

@@ -54,6 +54,7 @@ async def test_mistakes_are_named_and_store_nothing(site, tmp_path):
     (file := tmp_path / "payload").write_text("{}")
     good = {"job": "a", "handler": "h"}
     for body, field in (
+        ({"name": "a", "url": URL}, "name"),
         ({"job": "a", "uri": URL}, "job.uri"),
         ({"job": "a", "url": URL, "body": {}}, "job.body"),
         *(({"job": "a", "http": request}, "job.http") for request in UNRUNNABLE),

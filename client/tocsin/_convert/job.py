@@ -276,7 +276,10 @@ def to_payload(payload: bytes) -> bytes:
 
 def to_schedule(schedule: Schedule) -> job_pb2.Schedule:
     if not isinstance(schedule, Schedule):
-        raise TypeError(f"schedule: got {schedule!r}, expected Cron(...), Every(...) or At(...)")
+        raise TypeError(
+            f"schedule: got {schedule!r}, expected Cron(...), Every(...) or At(...)"
+            "; for text, use cron=, every= or at="
+        )
     message = job_pb2.Schedule()
     if isinstance(schedule, At):
         message.at.CopyFrom(timestamp(schedule.time))

@@ -37,7 +37,7 @@ class JobFields(TypedDict, total=False):
     misfire_policy: MisfirePolicy
     misfire_grace: Duration
     catchup_limit: int
-    labels: Mapping[str, str]
+    labels: Mapping[str, str | int]
     jitter: Duration
     must_succeed_within: Duration
     max_runs: int
@@ -169,6 +169,10 @@ def _is_file_form(key: str, value: object) -> bool:
         return isinstance(value, str) and value != ""
     if key == "params":
         return isinstance(value, Mapping)
+    if key == "labels":
+        return isinstance(value, Mapping) and not all(
+            isinstance(v, str | bytes) for v in value.values()
+        )
     if key == "parts":
         return isinstance(value, str) and "," in value
     return key not in Job.__dataclass_fields__

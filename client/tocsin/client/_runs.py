@@ -235,9 +235,8 @@ class RunCalls(ServiceCalls):
         """
         began = asyncio.get_running_loop().time()
         run = await _waiting.read(self, name, timeout)
-        if timeout is not None:
-            timeout = max(0.0, timeout - (asyncio.get_running_loop().time() - began))
-        return (await self.wait_for_runs([run], timeout))[0]
+        spent = asyncio.get_running_loop().time() - began
+        return (await _waiting.ends(self, [run], timeout, spent))[0]
 
     async def wait_for_runs(
         self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False

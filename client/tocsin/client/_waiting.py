@@ -56,18 +56,20 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
         WaitTimeout: no node answered in time.
     """
     try:
-        async with asyncio.timeout(timeout):
+        async with _within(timeout):
             return await _read(source, name)
     except TimeoutError:
         message = f"could not read {name} from any node within {timeout:g} s"
         raise WaitTimeout(message, runs=()) from None
 
 
-async def ends(source: Source, runs: Iterable[Run], timeout: float | None) -> list[Run]:
+async def ends(
+    source: Source, runs: Iterable[Run], timeout: float | None, spent: float = 0.0
+) -> list[Run]:
     """Waits for the runs to end, and returns their final states in the same order.
 
     Raises:
-        WaitTimeout: some have not ended after `timeout` seconds.
+        WaitTimeout: some have not ended after `timeout` seconds, of which `spent` have passed.
         NotFound: a run has ended and been evicted.
     """
     known = {run.name: run for run in runs}
@@ -78,7 +80,7 @@ async def ends(source: Source, runs: Iterable[Run], timeout: float | None) -> li
             by_job.setdefault(run.job, []).append(run.name)
     waits = [_JobWait(source, job, set(waited), known) for job, waited in by_job.items()]
     try:
-        async with asyncio.timeout(timeout), asyncio.TaskGroup() as tasks:
+        async with _within(timeout, spent), asyncio.TaskGroup() as tasks:
             for wait in waits:
                 wait.start(tasks)
     except TimeoutError:
@@ -88,10 +90,20 @@ async def ends(source: Source, runs: Iterable[Run], timeout: float | None) -> li
             message = f"no current state of {_named(unended)} could be read within {timeout:g} s"
         else:
             message = f"{_unended(unended)} after {timeout:g} s"
+            if unended[0].state is RunState.PENDING:
+                why = unended[0].state_reason or f"tocsin run get {unended[0].name} shows why"
+                message += f"; {why}"
         raise WaitTimeout(message, runs=found) from None
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None
     return [known[name] for name in names]
+
+
+def _within(timeout: float | None, spent: float = 0.0) -> asyncio.Timeout:
+    try:
+        return asyncio.timeout(None if timeout is None else timeout - spent)
+    except TypeError:
+        raise TypeError(f"timeout: got {timeout!r}, expected a number of seconds") from None
 
 
 def checked(runs: Iterable[Run]) -> None:

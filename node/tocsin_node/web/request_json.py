@@ -103,6 +103,10 @@ def _message(document: object, kind: Descriptor, path: str) -> dict[str, Any]:
     if kind is _JOB and (keys := document.keys() & _FILE_KEYS):
         advice = 'to use the keys of a job file, give the name as "job" instead of "name"'
         raise _invalid(join(path, min(keys)), advice)
+    names = {name for field in kind.fields for name in (field.name, field.json_name)}
+    for key, meant in ("name", "job"), ("job", "name"):
+        if key in document and key not in names and meant in names:
+            raise _invalid(join(path, key), f'unknown field; did you mean "{meant}"?')
     result = dict(document)
     for field in kind.fields:
         key = field.json_name if field.json_name in document else field.name
