@@ -4,17 +4,22 @@ A stream for another shard is always relayed, to a process of that shard, which 
 
 Frames pass as bytes, one at a time in each direction, so flow control reaches from end to end. The
 relay acknowledges nothing: a lease is renewed, or a report accepted, only by the leader.
+
+Relayed sessions need no handshake with the leader, so its limit on handshakes misses them. A crowd
+would fill its queue of unread calls until every call expired there. So only a few open at once.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError
 
+from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import CONNECT_TIMEOUT_S, Forwarder, forwarding_error
 from tocsin_node.api.metadata import RELAY_KEY, caller_metadata, forwarded_metadata
@@ -26,9 +31,12 @@ from tocsin_node.service.methods import Method, Route
 from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
 from tocsin_node.service.terms import TermWatch
+from tocsin_node.service.workers.stream import HELLO_WITHIN_S
 from tocsin_node.shards.routing.routing import Routing
 
 RELAYS_MAX = 10_000
+OPENING_MAX = 16  # relayed sessions that the leader has not yet accepted
+REQUEUE_S = 1.0
 
 
 class Relay:
@@ -48,6 +56,7 @@ class Relay:
         self._router = router
         self._forwarder = forwarder
         self._terms = TermWatch(leadership)
+        self._opening = asyncio.Semaphore(OPENING_MAX)
         self._closed = False
 
     @property
@@ -95,8 +104,11 @@ class Relay:
             async with self._terms.until_change():
                 channel = await self._forwarder.connect(address, context)
                 stub: Any = channel.stream_stream(method.path, bytes, bytes)
-                upstream = stub(metadata=forwarded_metadata(context, self._node_id))
-                await _copy(frames, upstream, write)
+                with contextlib.ExitStack() as turn:
+                    if method.name == "WorkerService/Session":
+                        frames = await self._take_turn(aiter(frames), turn)
+                    upstream = stub(metadata=forwarded_metadata(context, self._node_id))
+                    await _copy(frames, upstream, write, on_accepted=turn.close)
         except LeaderUnreachable as error:
             raise RequestError(
                 "NO_LEADER",
@@ -108,6 +120,25 @@ class Relay:
                 f"node {self._node_id} stopped relaying to {leader_id}; "
                 "send unacknowledged messages again on a new stream",
             ) from error
+
+    async def _take_turn(
+        self, frames: AsyncIterator[bytes], turn: contextlib.ExitStack
+    ) -> AsyncIterator[bytes]:
+        """Waits until a session may open, unless its worker holds leases. Returns its frames."""
+        if self._opening.locked():
+            async with asyncio.timeout(HELLO_WITHIN_S):
+                first = await anext(frames, b"")
+            frames = _prepend(first, frames)
+            with contextlib.suppress(DecodeError):  # The leader reports it.
+                if worker_pb2.SessionRequest.FromString(first).hello.held:
+                    return frames
+        while True:
+            # In strict order, each turn would go to a worker that is about to give up.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(REQUEUE_S):
+                    await self._opening.acquire()
+                turn.callback(self._opening.release)
+                return frames
 
     def close(self) -> None:
         """Ends all relayed streams, which would otherwise delay shutdown."""
@@ -139,14 +170,25 @@ async def _to_shard(
             ) from error
 
 
+async def _prepend(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    yield first
+    async for frame in rest:
+        yield frame
+
+
 async def _copy(
-    frames: AsyncIterable[bytes], upstream: Any, write: Callable[[bytes], Awaitable[None]]
+    frames: AsyncIterable[bytes],
+    upstream: Any,
+    write: Callable[[bytes], Awaitable[None]],
+    on_accepted: Callable[[], None] = lambda: None,
 ) -> None:
     """Copies both directions until the leader ends the stream."""
     sending = spawn(
         _send(frames, upstream), "relaying a stream to the leader", expected=(grpc.aio.BaseError,)
     )
     try:
+        await upstream.initial_metadata()
+        on_accepted()
         while (frame := await upstream.read()) is not grpc.aio.EOF:
             await write(frame)
     except grpc.aio.AioRpcError as error:
