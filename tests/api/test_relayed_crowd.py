@@ -1,13 +1,16 @@
 """A follower opens only a few relayed sessions at once, so that the leader can answer in time."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support.access import Session, greeting, teams_on_three  # noqa: F401
 from tests.support.api import until
+from tests.support.leader import virtual
 from tocsin_node.api import relay
 from tocsin_node.api.metadata import RELAY_KEY
+from tocsin_node.service.terms import TermWatch
 
 
 @pytest.fixture(autouse=True)
@@ -48,3 +51,22 @@ async def test_a_crowd_waits_at_the_follower_but_a_lease_holder_passes(teams_on_
     accepts.set()
     for each in (holder, *crowd):
         assert (await each.next("welcome")).node_id == teams.leader
+
+
+@virtual
+async def test_a_new_term_ends_a_crowd_of_streams_gradually():
+    leadership = SimpleNamespace(term=1, leader_id="n1")
+    terms = TermWatch(leadership)
+
+    async def end_time():
+        with pytest.raises(TimeoutError):
+            async with terms.until_change():
+                await asyncio.Event().wait()
+        return asyncio.get_running_loop().time()
+
+    streams = asyncio.gather(*(end_time() for _ in range(550)))
+    await asyncio.sleep(1)
+    leadership.term = 2
+    times = await streams
+
+    assert (times[49] - times[0], times[-1] - times[0]) == pytest.approx((0, 1), abs=0.01)

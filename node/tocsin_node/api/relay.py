@@ -25,6 +25,7 @@ from tocsin_node.api.forwarder import CONNECT_TIMEOUT_S, Forwarder, forwarding_e
 from tocsin_node.api.metadata import RELAY_KEY, caller_metadata, forwarded_metadata
 from tocsin_node.core import shares
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Route
@@ -57,6 +58,7 @@ class Relay:
         self._forwarder = forwarder
         self._terms = TermWatch(leadership)
         self._opening = asyncio.Semaphore(OPENING_MAX)
+        self._endings = SharedSlice(replica.clock)
         self._closed = False
 
     @property
@@ -115,6 +117,7 @@ class Relay:
                 f"node {self._node_id} cannot reach leader {leader_id}; nothing was sent",
             ) from error
         except (ConnectionLost, TimeoutError) as error:
+            await self._endings.admit()  # A broken connection ends all its streams at once.
             raise RequestError(
                 "OUTCOME_UNKNOWN",
                 f"node {self._node_id} stopped relaying to {leader_id}; "

@@ -11,6 +11,9 @@ from tocsin_node.service.routing import LeaderStatus
 # How often the term and leader are checked. They are polled because losing the connection to the
 # leader raises no Raft event. One timer serves all waiting calls.
 POLL_S = 0.025
+# Ending thousands of relayed streams together would stall this node during the election.
+AT_ONCE = 50
+SPACING_S = 0.002  # between further ones
 
 
 class TermWatch:
@@ -41,9 +44,10 @@ class TermWatch:
     def interrupt(self) -> None:
         """Interrupts everything inside `until_change`, as if the term had changed."""
         loop = asyncio.get_running_loop()
-        while self._grace_s:
-            timeout, grace_s = self._grace_s.popitem()
-            self._ending[timeout] = loop.call_later(grace_s, timeout.reschedule, 0)
+        for place, (timeout, grace_s) in enumerate(self._grace_s.items(), 1):
+            delay_s = grace_s + SPACING_S * max(0, place - AT_ONCE)
+            self._ending[timeout] = loop.call_later(delay_s, timeout.reschedule, 0)
+        self._grace_s.clear()
 
     def _poll(self) -> None:
         self._check()
