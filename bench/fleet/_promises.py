@@ -8,6 +8,8 @@ import subprocess
 import time
 from argparse import Namespace
 
+import yaml
+
 from bench._cluster import until as until_true
 from bench.fleet._steps import (
     Found,
@@ -79,9 +81,12 @@ def _start_haproxy(company: Company) -> str:
     config = page.split("```haproxy\n")[1].split("listen tocsin-web")[0]
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = config.replace("bind :7102", f"bind {address}")
-    nodes = iter(company.admin.endpoints.values())
+    config = config.replace("default-server check-ssl verify none", "")  # no HTTPS on loopback
+    for node in yaml.safe_load(company.scratch.config.read_text())["nodes"]:
+        server = f"{node['api']} port {node['http'].rpartition(':')[2]}"
+        config = re.sub(r"\w\.example:7102 port 7103", server, config, count=1)
     path = company.scratch.folder / "haproxy.cfg"
-    path.write_text(re.sub(r"\w\.example:7102", lambda _: next(nodes), config))
+    path.write_text(config)
     with path.with_suffix(".log").open("w") as log:
         company.scratch.processes["haproxy"] = subprocess.Popen(
             [*WORKER_CORES, "haproxy", "-db", "-f", path], stdout=log, stderr=log
