@@ -237,7 +237,7 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     def observe(lag_s: float, cause: StallCause | None) -> None:
         if server.metrics is not None:
             server.metrics.observe_loop(lag_s, cause)
-        server.admission.shed(lag_s)
+        server.admission.shed()
 
     gc_tuning.set_thresholds()
     monitor = LoopMonitor(HostClock().elapsed_ms, observe)

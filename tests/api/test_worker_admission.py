@@ -169,21 +169,3 @@ async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(
     assert len(sessions) == 2
     assert await end_of(idle.stream) == "OVERLOADED"
     assert await red.report(seq=1, items=[{"lease": lease, "result": b""}]) == APPLIED
-
-
-@pytest.mark.parametrize(
-    ("load", "lag_s", "left"), [(1, 0.1, 10), (0.1, 0.3, 10), (1, 0.3, 6), (1, 9, 5)]
-)
-async def test_a_busy_loop_sheds_more_the_later_it_is(busy, monkeypatch, load, lag_s, left):
-    monkeypatch.setattr(admission, "SHED_AT_ONCE", 1)
-    monkeypatch.setattr(admission, "SHED_PER_S", 10)
-    monkeypatch.setattr(SharedSlice, "full_for_ms", lambda _: 0)
-    busy.server.admission.busy = lambda: 0.0
-    _held = await idle_workers(busy.root, 10)
-    sessions = busy.server.group.dispatcher.sessions
-    await until(lambda: all(each.free() for each in sessions))
-    busy.server.admission.busy = lambda: load
-
-    busy.server.admission.shed(lag_s)
-
-    assert len(sessions) == left

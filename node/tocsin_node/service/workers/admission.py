@@ -28,7 +28,8 @@ from tocsin_node.service.status import RETRY_AFTER_MS
 
 # The share of its time that the event loop may be busy. The rest is for the refused workers' calls,
 # and keeps heartbeats prompt: a worker that waits for an answer starts to search for a leader.
-BUSY_MAX = 0.7
+# Ending a session costs time too, so a leader with less in reserve cannot shed its way out.
+BUSY_MAX = 0.5
 UNPACED_MIN = 200  # so many are admitted at any load, since they cannot be its cause
 OPENING_MAX = 200  # sessions between Hello and Welcome; more would time out together
 PER_PRINCIPAL_MAX = 2_500
@@ -41,8 +42,6 @@ CANDIDATES = 64  # sessions to examine for one that can yield
 ALARM_AFTER_MS = 10_000
 BEHIND_MS_MAX = 200  # for which frames may queue; a late reply starts a search for a leader
 SHED_AT_ONCE = 25
-SHED_PER_S = 400  # more for each second of lag, since a slow loop sheds less often
-LAG_S_MAX = 0.4  # limits the work of one call
 
 _BUSY = "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
 _ALARM = (
@@ -120,21 +119,16 @@ class Admission:
         self._send_away(other)
         return True
 
-    def shed(self, lag_s: float = 0.0) -> None:
-        """Ends some idle sessions if the leader is behind. Called many times a second.
-
-        Args:
-            lag_s: how late the event loop has made this call.
-        """
-        lag_s = min(lag_s, LAG_S_MAX) if self.busy() >= BUSY_MAX else 0.0
-        count = min(len(self._unpaced) - UNPACED_MIN, SHED_AT_ONCE + int(SHED_PER_S * lag_s))
-        if count > 0 and max(self._frames.full_for_ms(), 1_000 * lag_s) > BEHIND_MS_MAX:
-            idle = self._some_idle(CANDIDATES + count)
-            for session in [each for each in idle if not self._is_needed(each)][:count]:
+    def shed(self) -> None:
+        """Ends a few idle sessions if frames keep queueing. Called many times a second."""
+        excess = len(self._unpaced) - UNPACED_MIN
+        if excess > 0 and self._frames.full_for_ms() > BEHIND_MS_MAX:
+            spare = [each for each in self._some_idle() if not self._is_needed(each)]
+            for session in spare[: min(excess, SHED_AT_ONCE)]:
                 self._send_away(session)
 
-    def _some_idle(self, candidates: int = CANDIDATES) -> list[Session]:
-        some = random.sample(list(self._unpaced), min(candidates, len(self._unpaced)))
+    def _some_idle(self) -> list[Session]:
+        some = random.sample(list(self._unpaced), min(CANDIDATES, len(self._unpaced)))
         return list(filter(self._is_idle, some))
 
     def _send_away(self, session: Session) -> None:
