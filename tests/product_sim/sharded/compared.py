@@ -218,7 +218,7 @@ class Play(simulation.Simulation):
             elif (left := -self.world.now % story.PERIOD) < STEP_WITHIN:
                 self.run_for(left + 0.1)
             self._do(self.settle())
-            self.step_times.append(self.world.now)
+            self.step_times.append(self.world.now - QUIET)  # The second play settles too.
             if not (self._follows and hasattr(step, "is_operator")):
                 self.note(f"step {number}: {step.__name__}")
                 self._do(step(self, random.Random(f"{self.seed} {number}")))

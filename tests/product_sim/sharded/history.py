@@ -122,10 +122,21 @@ class Replicas:
                 if record is None and not before.deleted:
                     self._sim.fail(f"Moves: {name} was lost")
                 yield name, record
-            elif record is None or record.revision == state.index:
+            elif (
+                record is None
+                or record.revision == state.index
+                or self._became_extra(before, record)
+            ):
                 yield name, record
             elif before is None or _content(before) != _content(record):
                 self._sim.fail(f"Moves: {name} was {before}, and arrived as {record}")
+
+    def _became_extra(self, before, run):
+        """Whether this entry moved a run out of its job's history, which keeps its revision."""
+        if before is None or not run.stage.extra or (run.name, run) not in self._stored:
+            return False
+        stage = replace(before.stage, extra=run.stage.extra)
+        return _content(replace(before, stage=stage)) == _content(run)
 
     def _renumbered(self, name, record):
         if record is None or name.count("/") == 1:

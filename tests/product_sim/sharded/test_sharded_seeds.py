@@ -6,7 +6,8 @@ from tests.product_sim.sharded import busy, compared, story
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(4), 14])  # 14 has a subscription to all namespaces
+# 14 has a subscription to all namespaces. In 448, a failed run leaves its history as it arrives.
+@pytest.mark.parametrize("seed", [*range(4), 14, 448])
 def test_the_manual_holds_while_shards_change(seed):
     busy.play(seed)
 
