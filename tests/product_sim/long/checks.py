@@ -91,7 +91,9 @@ class NoRepeats(Check):
         if history.asked("retry_runs") or (is_again and not run.shown.upstream):
             return
         assert any(
-            time.state not in ("succeeded", "handled") or memory.may_be_stale(history, time)
+            time.state not in ("succeeded", "handled")
+            or time.is_awaited
+            or memory.may_be_stale(history, time)
             for time in times
         ), f"{run} repeats {times}"
 
@@ -103,7 +105,13 @@ class Needs(Check):
         backfill = run.shown.origin.rerun
         for time in self._unmet(run):
             is_own = backfill and time.by_backfill.get(backfill) == "succeeded"
-            assert is_own, f"{run} was released without {time}"
+            assert is_own or self._is_being_handled(time), f"{run} was released without {time}"
+
+    def _is_being_handled(self, time):
+        """`Recovery` records a missed time as handled only once the request is answered."""
+        request = self.history.asked("skip_handled")
+        is_missed = time.state == "skipped" and time.skip_index > self.history.restore_index
+        return request and is_missed and time.ms <= ms(request.until)
 
     def ended(self, run, _):
         if run.state != "FAILED" or not run.shown.awaits_needs:

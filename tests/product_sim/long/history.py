@@ -32,6 +32,8 @@ class Time:
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
+    input_restarted: bool = False  # a repair began while an input waited with an old definition
+    awaited_index: int = 0  # the last repair that found a run waiting for its failed backfill
     skip_index: int = 0  # when a policy dropped it
     by_backfill: dict = field(default_factory=dict)  # its result in each backfill or repair
 
@@ -45,6 +47,10 @@ class Time:
         if runs and self.ran_again:
             runs = [run for run in runs if run.shown.nominal_time_ms in (None, self.ms)]
         return "unfinished" if runs else self.result
+
+    @property
+    def is_awaited(self):
+        return self.awaited_index > self.end_index
 
     @property
     def is_out_of_date(self):
@@ -171,6 +177,7 @@ class History:
         apply_payloads(self.state, self.index, *entry)
         if self.index in self.state.wide and (request := self.asked("repair")):
             self.repairs[self.index] = request.user.name
+            self._note_waiting_runs()
         for name, record in self._stored:
             if name.count("/") == 1:
                 self._job_stored(name, record)
@@ -180,6 +187,16 @@ class History:
         for run in self.ended:
             last_runs[run.life].append(run)
             run.life.last_runs = last_runs[run.life]
+
+    def _note_waiting_runs(self):
+        for waiting in (run for run in self.runs.values() if run.state == "PENDING"):
+            for time in waiting.times:
+                runs = (run for each in self.inputs(time) for run in each.unfinished)
+                time.input_restarted |= any(r.shown.version < max(r.life.versions) for r in runs)
+                backfill = waiting.shown.origin.rerun
+                for each in self.inputs(time) if backfill and backfill not in self.repairs else ():
+                    if each.by_backfill.get(backfill) in ("failed", "cancelled"):
+                        each.awaited_index = self.index
 
     def _job_stored(self, name, job):
         if job is None or job.deleted:

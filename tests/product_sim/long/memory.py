@@ -38,7 +38,12 @@ def is_crowded_out(history, time):
 
 def _may_have_been_marked(history, time):
     """A repair also marks a time whose first run is still waiting for the repaired input."""
-    return not time.is_plain or time.outdated_index > 0 or may_be_stale(history, time)
+    return (
+        not time.is_plain
+        or time.outdated_index > 0
+        or time.input_restarted
+        or may_be_stale(history, time)
+    )
 
 
 def may_be_stale(history, time):
@@ -50,6 +55,7 @@ def may_be_stale(history, time):
             set(each.by_backfill.values()) != {"succeeded"}
             and max(each.by_backfill) > time.input_index
         )
+        or each.is_awaited
         or may_be_stale(history, each)
         for each in history.inputs(time)
     )

@@ -35,6 +35,10 @@ class View(Check):
             return time.state in ("succeeded", "handled") and memory.may_be_stale(
                 self.history, time
             )
+        if state == "cancelled" and time.state == "skipped":
+            # A time from before its job existed has only its backfill to show.
+            is_early = time.ms <= self.history.jobs[time.job].create_ms
+            return is_early and "cancelled" in time.by_backfill.values()
         return _SAME.get(state, state) == time.state
 
     def compare_counts(self, name, times, **shown):
