@@ -12,11 +12,13 @@ from tocsin_node.verify.scratch import Scratch
 
 LIMIT = 400
 NODE = f"""
-import resource
+import os, resource, sys
 from tocsin_node.__main__ import main
-from tocsin_node.runtime import open_files
+from tocsin_node.runtime import handshakes, open_files
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, {LIMIT}))
 open_files.COUNT_EVERY_S = 0.1
+flood = sys.argv.pop()
+handshakes.Handshakes.sinks_wanted = lambda *_: 127 if os.path.exists(flood) else 0
 main()
 """
 
@@ -26,7 +28,14 @@ async def test_too_many_connections_leave_files_for_the_disk(tmp_path):
     cluster = ProcessCluster(scratch)
     address = split_address(credentials.read(scratch.credentials).endpoints["n1"])
     flags = ["--node", "n1", "-c", str(scratch.config), "--new-cluster"]
-    pid = scratch.start("n1", ["-c", NODE, *flags])
+    flood = tmp_path / "flood"
+    pid = scratch.start("n1", ["-c", NODE, *flags, str(flood)])
+
+    def count():
+        return len(os.listdir(f"/proc/{pid}/fd"))
+
+    async def has_sinks():
+        return count() > before + 20
 
     async def has_alarm():
         return any("open files" in each for each in (await client.cluster_status()).alarms)
@@ -35,7 +44,7 @@ async def test_too_many_connections_leave_files_for_the_disk(tmp_path):
         return not await has_alarm()
 
     async def is_logged():
-        return "at most 200 connections" in (tmp_path / "n1.log").read_text()
+        return "at most 150 connections" in (tmp_path / "n1.log").read_text()
 
     try:
         async with cluster.client() as client:
@@ -48,8 +57,12 @@ async def test_too_many_connections_leave_files_for_the_disk(tmp_path):
                     last = stack.enter_context(socket.create_connection(address, timeout=20))
                 assert last.recv(1) == b""
                 await cluster.until("the alarm is raised", has_alarm)
-                assert len(os.listdir(f"/proc/{pid}/fd")) < LIMIT - 100
+                before = count()
+                flood.touch()
+                await cluster.until("sockets are added to turn callers away", has_sinks)
                 await client.apply_job("during", handler="work")
+                assert count() < LIMIT - 150
+                flood.unlink()
             await cluster.until("the alarm ends", has_none)
         async with cluster.client() as newcomer:
             assert (await newcomer.get_job("during")).handler == "work"

@@ -16,6 +16,8 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 
+from tocsin_node.runtime import open_files
+
 BURST = 100  # handshakes that may be ahead of the rate
 IDLE_PER_S = 500  # the rate falls from this as the event loop gets busy
 BUSY_PER_S = 10
@@ -57,12 +59,13 @@ class Handshakes:
             on_flood: called repeatedly during a flood, with the milliseconds since it began.
         """
         ports = [Sinks(each) for each in listeners(port)]
+        most = open_files.sinks_max()
         try:
             while True:
                 await asyncio.sleep(STEP_S)
                 wanted = self.sinks_wanted(busy())
                 for sinks in ports:
-                    sinks.resize(wanted)
+                    sinks.resize(min(wanted, most // len(ports)))
                 if wanted:
                     on_flood(self._step_ms - self._since_ms)
         finally:

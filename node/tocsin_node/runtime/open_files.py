@@ -9,6 +9,7 @@ import os
 import resource
 
 RESERVED = 256  # for Raft's links, the journal, snapshots, metrics and calls to other nodes
+SINKS_MAX = 256  # enough for an IPv4 and an IPv6 listener
 # What to ask for if the hard limit is infinite: Linux's default ceiling, and that of older macOS.
 CEILINGS = (1_048_576, 10_240)
 COUNT_EVERY_S = 10.0
@@ -30,9 +31,18 @@ def raise_limit() -> None:
 
 def connections_max() -> int:
     """How many connections the API port may accept."""
+    limit = _limit()
+    return limit - min(RESERVED, limit // 2) - sinks_max()
+
+
+def sinks_max() -> int:
+    """How many sockets `handshakes` may open to turn connections away."""
+    return min(SINKS_MAX, _limit() // 8)
+
+
+def _limit() -> int:
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    limit = soft if 0 <= soft < CEILINGS[0] else CEILINGS[0]
-    return limit - min(RESERVED, limit // 2)
+    return soft if 0 <= soft < CEILINGS[0] else CEILINGS[0]
 
 
 class OpenFiles:
