@@ -80,3 +80,43 @@ async def test_a_hold_does_not_hide_the_new_result_of_a_failed_time(p, monkeypat
     await p.client.resume_job("load")
     await p.to("03 13:00")
     assert await shown(p, "load", 1, 3) == ["succeeded", "failed", "succeeded"]
+
+
+async def cancel_before_it_starts(p, job, number):
+    await p.client.pause_job(job, hold=True)
+    await run_again(p, number, number)
+    await p.client.resume_job(job, skip=True)
+
+
+async def test_a_rerun_that_never_started_leaves_a_covered_success(p):
+    await fail_three_days_at_once(p, "LATEST", 3)
+    await repaired(p, "extract", day(1))
+    await cancel_before_it_starts(p, "load", 2)
+    assert await shown(p, "load", 2) == ["succeeded"]
+
+
+async def merge_around_the_second_day(p, monkeypatch, broken):
+    monkeypatch.setattr(holds, "HELD_MAX", 1)
+    await p.job("extract", DAILY)
+    await follower(p, "load", "extract")
+    await follower(p, "report", "load")
+    p.broken.add(f"{broken} 02 01:00")
+    await p.to("03 12:00")
+    p.broken.clear()
+    await p.client.pause_job("load", hold=True)
+    await run_again(p, 1, 1)
+    await run_again(p, 3, 3)
+    await p.client.resume_job("load")
+    await p.to("03 13:00")
+
+
+async def test_a_merged_run_settles_no_failure_in_its_gap_further_down(p, monkeypatch):
+    await merge_around_the_second_day(p, monkeypatch, "report")
+    assert await shown(p, "report", 2) == ["failed"]
+
+
+@pytest.mark.parametrize("job", ["load", "report"])
+async def test_a_time_in_the_gap_of_a_merged_run_can_be_cancelled(p, monkeypatch, job):
+    await merge_around_the_second_day(p, monkeypatch, "extract")
+    await cancel_before_it_starts(p, job, 2)
+    assert await shown(p, job, 2) == ["cancelled"]

@@ -187,6 +187,8 @@ class Period(Record, frozen=True):
     from_ms: int
     to_ms: int
     count: int
+    # A hold merged runs here or further upstream, so the span can include times that none was for.
+    is_merged: Annotated[bool, Since(8)] = False
 
 
 class Incident(Record, frozen=True):

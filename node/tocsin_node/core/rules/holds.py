@@ -246,7 +246,7 @@ def cover(state: State, job: Job, new: Run) -> bool:
         state.pauses[job.name] = replace(pause, newest=new.name)
         return False
     count = max(newest.covers_count, 1) + 1
-    period = _span(newest.origin.inherited, new.origin.inherited)
+    period = _span(state, newest.origin.inherited, new.origin.inherited)
     origin = replace(newest.origin, upstream=new.upstream, covers_count=count, inherited=period)
     put_run(state, changed(replace(newest, origin=origin), revision=state.index))
     return True
@@ -257,8 +257,9 @@ def _first_ms(run: Run) -> int:
     return run.create_time_ms if period is None else period.from_ms
 
 
-def _span(older: Period | None, newer: Period | None) -> Period | None:
+def _span(state: State, older: Period | None, newer: Period | None) -> Period | None:
     if older is None or newer is None:
         return older or newer
     from_ms, to_ms = min(older.from_ms, newer.from_ms), max(older.to_ms, newer.to_ms)
-    return Period(newer.nominal_time_ms, from_ms, to_ms, older.count + newer.count)
+    is_marked = state.schema >= schemas.AFTER_RESULTS
+    return Period(newer.nominal_time_ms, from_ms, to_ms, older.count + newer.count, is_marked)

@@ -50,14 +50,17 @@ def run_ended(state: State, run: Run, period: Period) -> None:
         return  # Its result was lost with the cluster that ran it.
     kept, time_ms = of(state, run.job, upstream_job(run)), period.nominal_time_ms
     old = kept.at(time_ms)
-    if run.state is RunState.CANCELLED and not run.last_token and (old or time_ms <= kept.floor_ms):
+    if run.covers_count > 1:  # An older schema does not mark a merge.
+        period = replace(period, is_merged=True)
+    never_started = run.state is RunState.CANCELLED and not run.last_token
+    if never_started and (old or time_ms <= kept.floor_ms):
         if old and not _contains(old.period(time_ms), period):
             _put(state, job, _with_covered_failure(kept, period, run.state))
         return
-    # The period of runs that a hold merged can have gaps.
-    if run.state is RunState.SUCCEEDED and period.count > 1 and run.covers_count <= 1:
+    result = RunState.SUCCEEDED if never_started and _has_succeeded(kept, period) else run.state
+    if run.state is RunState.SUCCEEDED and period.count > 1 and not period.is_merged:
         kept = _settled(kept, period)
-    kept = with_result(kept, _single(time_ms, period, run.state))
+    kept = with_result(kept, _single(time_ms, period, result))
     if old and old.result is not RunState.SUCCEEDED and not _contains(period, old.period(time_ms)):
         kept = _with_covered_failure(kept, old.period(time_ms), old.result)
     _put(state, job, kept)
@@ -70,13 +73,27 @@ def repeats_failure(state: State, run: Run) -> bool:
     return old is not None and old.result is not RunState.SUCCEEDED
 
 
+def _has_succeeded(kept: AfterResults, period: Period) -> bool:
+    """Whether a successful run covered all of a period, and no unsuccessful one touches it."""
+    is_covered = False
+    for row in kept.series:
+        before_ms, after_ms, count = row.shape
+        if count == period.count == 1:
+            continue
+        if times := row.between(period.from_ms - after_ms - 1, period.to_ms + before_ms):
+            if row.result is not RunState.SUCCEEDED:
+                return False
+            is_covered |= not row.is_merged and _contains(row.period(times[0]), period)
+    return is_covered
+
+
 def _contains(outer: Period, inner: Period) -> bool:
     return outer.from_ms <= inner.from_ms and inner.to_ms <= outer.to_ms
 
 
 def _single(time_ms: int, period: Period, result: RunState) -> Series:
     shape = time_ms - period.from_ms, period.to_ms - time_ms, period.count
-    return Series(time_ms, time_ms, 1, result, shape)
+    return Series(time_ms, time_ms, 1, result, shape, period.is_merged)
 
 
 def _within(kept: AfterResults, period: Period) -> Iterator[tuple[Series, range]]:
@@ -136,7 +153,7 @@ def with_result(kept: AfterResults, new: Series) -> AfterResults:
 
 def _joined(left: Series, right: Series) -> Series | None:
     step_ms = right.first_ms - left.last_ms
-    if (left.result, left.shape) != (right.result, right.shape):
+    if (left.result, left.shape, left.is_merged) != (right.result, right.shape, right.is_merged):
         return None
     if any(each.first_ms < each.last_ms and each.step_ms != step_ms for each in (left, right)):
         return None

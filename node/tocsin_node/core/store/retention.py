@@ -31,6 +31,7 @@ class Series(Record, frozen=True):
     result: RunState
     # Each run's period: how far it reaches before and after the nominal time, and its count.
     shape: tuple[int, int, int]
+    is_merged: bool = False  # as in `Period`
 
     def between(self, after_ms: int, until_ms: int) -> range:
         """The times in (after_ms, until_ms]."""
@@ -39,7 +40,7 @@ class Series(Record, frozen=True):
 
     def period(self, time_ms: int) -> Period:
         before_ms, after_ms, count = self.shape
-        return Period(time_ms, time_ms - before_ms, time_ms + after_ms, count)
+        return Period(time_ms, time_ms - before_ms, time_ms + after_ms, count, self.is_merged)
 
 
 class AfterResults(Record, frozen=True):
