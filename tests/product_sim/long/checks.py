@@ -1,5 +1,8 @@
 """Checks of what runs and what does not. `History` calls their methods as things happen."""
 
+import re
+from datetime import datetime
+
 from tests.product_sim.long import memory
 from tests.product_sim.long.schedules import MINUTE_MS, ms
 from tocsin_node.core import snapshot
@@ -147,6 +150,11 @@ class Needs(Check):
         history, backfill = self.history, run.shown.origin.rerun
         upstream = history.jobs.get(self.sim.jobs[run.life.name].needs[0].job)
         if upstream is None or upstream.uid > run.shown.create_index:
+            return True
+        # pipelines.md: a forgotten backfill may have failed for times before the job existed.
+        unknown = re.search(r" at (\S+) is no longer known", run.shown.reason)
+        is_earlier = unknown and ms(datetime.fromisoformat(unknown[1])) < upstream.create_ms
+        if is_earlier and backfill and backfill not in history.state.reruns:
             return True
         # An input that was old when somebody first asked for it may have been forgotten by then.
         asked_ms = run.life.create_ms if run.is_first else run.queue_ms
