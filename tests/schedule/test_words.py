@@ -101,6 +101,7 @@ def test_a_cron_expression_in_words(spec: SpecMaker, expr: str, sentence: str) -
             {"kind": "at", "at_time_ms": 3_600_000, "time_zone": "Europe/Berlin"},
             "once, at 1970-01-01 02:00 CET, Europe/Berlin",
         ),
+        ({"kind": "at", "at_time_ms": 3_600_000}, "once, at 1970-01-01 01:00 UTC"),
     ],
 )
 def test_a_schedule_in_words(spec: SpecMaker, values: dict[str, Any], sentence: str) -> None:

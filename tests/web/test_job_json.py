@@ -59,6 +59,7 @@ async def test_mistakes_are_named_and_store_nothing(site, tmp_path):
         ({"job": "a", "url": URL, "body": {}}, "job.body"),
         *(({"job": "a", "http": request}, "job.http") for request in UNRUNNABLE),
         (good | {"payload": f"@{file}"}, "job"),
+        ({"job": "a", "command": "date", "args": {"n": 1}}, "job.args"),
         (good | {"jitter": "99999999d"}, "job"),
         (good | {"args": {"n": float("nan")}}, "job.args"),
         (good | {"args": json.loads("[" * 200 + "]" * 200)}, "job"),

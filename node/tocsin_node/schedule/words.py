@@ -115,7 +115,9 @@ def describe(spec: ScheduleSpec) -> str:
     validate_schedule(spec)
     zone = load_zone(spec.time_zone, rules_of(spec))
     if spec.kind == "at":
-        parts = [f"once, at {local_text(zone, spec.at_time_ms // 1000)}", spec.time_zone]
+        parts = [f"once, at {local_text(zone, spec.at_time_ms // 1000)}"]
+        if not parts[0].endswith(spec.time_zone):
+            parts.append(spec.time_zone)
     elif spec.kind == "every":
         origin = "the job's creation"
         if spec.start_time_ms is not None:

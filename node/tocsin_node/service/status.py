@@ -280,7 +280,7 @@ def of_rejected(rejected: Rejected) -> RequestError:
     detail = dict(rejected.detail)
     message = rejected.message
     if rejected.reason is Reason.JOB_EXISTS:
-        message = f"{message}; apply it instead to change it"
+        message = f"{message}; apply or update it instead"
     elif rejected.reason is Reason.REQUEST_ID_REUSED and "/" in detail.get("subject", ""):
         message = f"{message}. The earlier request was for {detail['subject']}, and jobs share ids"
     return RequestError(str(rejected.reason), message, detail=detail)

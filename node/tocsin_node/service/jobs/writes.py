@@ -612,5 +612,5 @@ def _refuse_past_deadlines(name: str, spec: JobSpec, now_ms: int) -> None:
 
 
 def _job_exists(name: str) -> RequestError:
-    message = f"job {name} exists; apply it instead to change it"
+    message = f"job {name} exists; apply or update it instead"
     return RequestError("JOB_EXISTS", message, detail={"job": name})
