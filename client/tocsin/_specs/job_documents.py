@@ -407,7 +407,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
     for key in _PAYLOAD_KEYS:
         if key in values and options.get("payload") is not None:
             reader.fault(key, "give only one of payload, args and payload_base64")
-        elif key in values and (options.get("command") or options.get("url")):
+        elif values.get(key) and (options.get("command") or options.get("url")):
             reader.fault(key, "needs a handler; it cannot be used with command or url")
         elif key == "args" and key in values:
             if isinstance(values[key], dict):
