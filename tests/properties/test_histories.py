@@ -120,6 +120,11 @@ def test_a_random_history_keeps_every_rule(seed: int) -> None:
     assert indexes(replayed) == indexes(world.state), f"seed {seed}"
 
 
+@pytest.mark.parametrize("seed", [5051, 5449, 6274])
+def test_a_group_that_nears_the_ceiling_fires_like_single_jobs(seed):
+    test_a_random_history_keeps_every_rule(seed)
+
+
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_a_restored_snapshot_goes_on_like_the_original(seed: int) -> None:
     world = play(seed)

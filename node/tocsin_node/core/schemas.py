@@ -156,3 +156,5 @@ RECORDS_ACTIVITY = 8
 ARCHIVE = 8
 # A deleted job could only return as a new one, without its anchor and its count of runs.
 RESTORED_JOBS = 8
+# Jobs that fired together ignored each other's runs when they checked the backlog downstream.
+CEILING_FOR_EACH_JOB = 8

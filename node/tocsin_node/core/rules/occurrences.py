@@ -91,9 +91,12 @@ def fire_all(state: State, group: Fires) -> list[Result]:
     results: list[Result] = []
     moved: list[Job] = []
     is_near_ceiling = capacity.is_near_ceiling(state)
+    upstream_jobs = state.dependants if state.schema >= schemas.CEILING_FOR_EACH_JOB else ()
     seen = zip(group.names, group.uids, group.versions, group.marks(), strict=True)
     for name, uid, version, mark_ms in seen:
         job = jobs.get(name)
+        if name in upstream_jobs:
+            is_near_ceiling = capacity.is_near_ceiling(state)
         if job is None or job.deleted:
             results.append(checks.no_job(name))
         elif job.paused:
