@@ -289,6 +289,13 @@ async def test_every_method_survives_random_values(trial: Trial) -> None:
     trial.verdict()
 
 
+async def test_cancelling_a_key_of_an_unknown_job_writes_nothing(trial):
+    method = next(each for each in UNARY if each.name == "CancelByKey")
+    request = job_pb2.CancelByKeyRequest(name="unknown", keys=["a"], request_id="cancel-a")
+    await trial.call(method, Sent(request.SerializeToString(), "an unknown job"))
+    assert (trial.reasons["JOB_NOT_FOUND"], trial.wrong) == (1, [])
+
+
 async def test_every_stream_survives_bad_frames(trial: Trial) -> None:
     for at in range(STREAMS):
         for method in STREAMED:

@@ -59,7 +59,10 @@ class Keys(ServiceBase):
         """Logs even a key that has no run, so that a repeat cannot cancel a later timer."""
         left = self._commands(request, context)[::-1]
         self._require_schema(CancelKey.schema)
-        self._repeated(left[-1].request)
+        if self._lacks_job(left[-1]):
+            await self._fresh(False, context)
+            if self._lacks_job(left[-1]):
+                raise status.of_rejected(checks.no_job(left[-1].name))
         totals: dict[str, int] = {}
         while left:
             part = self._pop_part(left)
@@ -77,6 +80,11 @@ class Keys(ServiceBase):
                 if not result.value.is_done:
                     left.append(command)
         return job_pb2.CancelByKeyResponse(cancelled_count=sum(totals.values()))
+
+    def _lacks_job(self, command: CancelKey) -> bool:
+        """Whether a new request names an unknown job. A repeat is answered even without it."""
+        is_new = self._repeated(command.request) is None
+        return is_new and self._replica.state.job(command.name) is None
 
     def _commands(
         self, request: job_pb2.CancelByKeyRequest, context: CallContext
