@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core import test_covering, test_keys, test_later
+from tests.core import test_covering, test_keys, test_later, test_machine
 from tests.core import test_groups as cases
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
@@ -290,6 +290,8 @@ MUTATIONS = (
         run_store.enter_pending,
         "origin.nominal_time_ms is not None",
         "True",
+        # From schema 8, the covering run comes from the ledger, which lists no triggered run.
+        lambda: test_machine.test_a_manual_trigger_is_never_absorbed_and_never_absorbs(Machine()),
     ),
     Mutation(
         "a run that was granted covers more",
