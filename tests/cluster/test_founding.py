@@ -1,7 +1,6 @@
 """A cluster from `tocsin cluster init` is founded once."""
 
 import asyncio
-import shutil
 from dataclasses import replace
 from datetime import datetime
 
@@ -9,6 +8,7 @@ import pytest
 
 from tests.cluster.test_membership import address
 from tests.support.cluster import PATIENCE_S, ProcessCluster
+from tests.support.folders import lose_folder
 from tocsin import AsyncClient, Job
 from tocsin_node.clock import HostClock
 from tocsin_node.config import ConfigError, load
@@ -47,7 +47,7 @@ async def test_the_founders_cannot_found_again_without_the_flag(prod):
         await ProcessCluster(scratch).until("all founders are ready", all_ready)
         for node in NODES:
             scratch.kill(node)
-            shutil.rmtree(prod / node / "data")
+            lose_folder(prod / node / "data")
         for node in NODES:
             scratch.start_node(node)
         for node in NODES:

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.support.cluster import PATIENCE_S, ProcessCluster
+from tests.support.folders import lose_folder
 from tocsin import ApiError, AsyncClient, Job
 from tocsin_node.config import load
 from tocsin_node.raft.errors import StartRefused
@@ -73,7 +74,7 @@ async def test_a_node_grows_into_a_cluster_loses_its_disk_and_leaves(prod, scrat
 
         # Its file names no other node, so it has to accept a leader that it does not know.
         scratch.kill("n1")
-        shutil.rmtree(prod / "n1/data")
+        lose_folder(prod / "n1/data")
         scratch.start_node("n1")
         assert await exit_code() == 1
         scratch.start_node("n1", "--rejoin")
@@ -164,7 +165,7 @@ async def test_a_cluster_restored_from_an_added_members_folder_grows_again(prod,
     for node_id in ("n1", "n2"):
         scratch.kill(node_id)
     assert backups.extract(prod / "n2/data/n2", prod / "backup") == []
-    shutil.rmtree(prod / "n1/data")
+    lose_folder(prod / "n1/data")
     restore.make(config, "n1", restore.plan(config, prod / "backup"))
     scratch.start_node("n1")
     assert await grow("n3") == ["default/n2", "default/n3"]

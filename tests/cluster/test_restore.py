@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 
 from tests.support.cluster import PATIENCE_S, ProcessCluster
+from tests.support.folders import lose_folder
 from tocsin import ApiError, AsyncClient, AttemptOutcome, Job, Run, RunState
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -93,7 +93,7 @@ async def test_a_node_that_lost_its_disk_is_refused_and_told_how_to_come_back(
 
         await three.until("the others have met the folder that is lost next", has_met_all)
         three.scratch.kill(lost)
-        shutil.rmtree(three.scratch.folder / "data" / lost)
+        lose_folder(three.scratch.folder / "data" / lost)
         three.scratch.start_node(lost)
 
         async def told() -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 
+from tests.support.folders import lose_folder
 from tocsin import Job
 
 
@@ -23,7 +24,7 @@ async def test_an_older_copy_exits_raises_an_alarm_and_recovers_by_rejoining(thr
         scratch.kill(other)
         await client.create_job(Job(name="kept", handler="nobody"))
         scratch.kill(old)
-        shutil.rmtree(folder)
+        lose_folder(folder)
         copy.rename(folder)
         scratch.start_node(old)
 
@@ -41,7 +42,7 @@ async def test_an_older_copy_exits_raises_an_alarm_and_recovers_by_rejoining(thr
         members = (await client.cluster_status(leader)).members
         assert [member.id for member in members if member.replication_fault] == [old]
 
-        shutil.rmtree(folder)
+        lose_folder(folder)
         scratch.start_node(old, "--rejoin")
         await three.until("the cluster is healthy again", healthy)
     async with three.client() as client:

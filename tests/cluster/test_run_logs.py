@@ -4,12 +4,12 @@ import hashlib
 import json
 import random
 import re
-import shutil
 from pathlib import Path
 
 import httpcore
 
 from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
+from tests.support.folders import lose_folder
 from tests.support.web_cluster import with_web
 from tocsin import Job
 from tocsin_node.config import parse
@@ -78,7 +78,7 @@ async def test_50_mb_arrive_exactly_in_bounded_memory_and_survive_a_node(tmp_pat
 
             lost = next(n for n in urls if any(config.node_data_dir(n).glob(f"logs/*/end-{SIZE}")))
             scratch.kill(lost)
-            shutil.rmtree(config.node_data_dir(lost))
+            lose_folder(config.node_data_dir(lost))
             assert await digest_of(client, run) == hashlib.sha256(data).digest()
     finally:
         scratch.stop()

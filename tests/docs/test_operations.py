@@ -13,7 +13,7 @@ import pytest
 from tests.docs.pages import block
 from tests.support.cluster import PATIENCE_S
 from tests.support.deployment import HOSTS, Deployment
-from tests.support.folders import fingerprint
+from tests.support.folders import fingerprint, lose_folder
 from tests.support.load import Load
 from tocsin import ApiError, AsyncClient, Job
 from tocsin._transport import credentials
@@ -168,7 +168,7 @@ async def test_a_cluster_is_rebuilt_from_one_survivor(cluster, client):
     for node in ("n1", "n2"):
         cluster.scratch.kill(node)
     for node in ("n2", "n3"):
-        shutil.rmtree(cluster.home(node) / "data")
+        lose_folder(cluster.home(node) / "data")
 
     before = fingerprint(cluster.home("n1") / "data/n1")
     print(cluster.shell(extract))
