@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import json
+import socket
 import ssl
 import threading
 from collections import defaultdict
@@ -161,9 +162,18 @@ class Network(_Server):
         self.answered = []  # method and status
         self.watches = []
         self.events = []  # the lines that watches have delivered
+        self.upstream = []  # sockets to the API server
         self.lock = threading.Lock()
         super().__init__(_Forward)
         self.url = f"http://127.0.0.1:{self.server_port}"
+
+    def close(self):
+        """Also ends the threads that wait for a watch's next event."""
+        self.is_down = True
+        super().close()
+        for each in self.upstream:
+            with contextlib.suppress(OSError):  # already closed
+                socket.socket.shutdown(each, socket.SHUT_RDWR)  # below TLS, which a thread reads
 
     def expire_watches(self):
         """Ends the open watches as the API server does when their version is too old."""
@@ -179,10 +189,12 @@ class _Forward(_Handler):
     def forward(self):
         network = self.server
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        if network.is_down:
-            network.refused += 1
-            return
         with contextlib.closing(network.plane.connection()) as connection:
+            connection.connect()
+            network.upstream.append(connection.sock)
+            if network.is_down:
+                network.refused += 1
+                return
             if network.is_revoked:
                 self.headers.replace_header("Authorization", "Bearer revoked")
             connection.request(self.command, self.path, body, dict(self.headers))
