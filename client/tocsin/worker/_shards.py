@@ -29,7 +29,8 @@ from tocsin.worker._sharing import Sharing
 
 log = logging.getLogger("tocsin.worker")
 
-ASK_AFTER = 1.0  # seconds between requests for the shard list, while no session is established
+ASK_AFTER = 1.0  # the fewest seconds between requests for the shard list
+ASK_AFTER_MAX = 30.0  # the most, for a worker that has had no session yet
 # Seconds to wait for a new shard's addresses. Without them, its session connects through another
 # shard's node, which relays the stream.
 LOCATE_WITHIN = 1.0
@@ -310,7 +311,7 @@ class ShardSessions:
             found = await _active_shards(self._pool)
             if not asked.done():
                 asked.set_result(None)
-            if shard in found:
+            if found and shard in found:
                 return
             await asyncio.sleep(ASK_AFTER)
 
@@ -318,9 +319,13 @@ class ShardSessions:
         """Polls for the list of shards until a leader accepts this worker or the list is known.
 
         This lets a worker start while the home shard is down, if it can reach another shard.
+
+        Each poll opens a connection, so they back off. Frequent ones would add to a crowd's TLS
+        handshakes, and could take every turn that a round-robin load balancer gives the leader.
         """
+        pause = ASK_AFTER
         while True:
-            await asyncio.sleep(ASK_AFTER)
+            await asyncio.sleep(pause)
             if self.welcomes or self.sharing is not None:
                 return
             # Ask on new connections. If the home session's connection carried this request, the
@@ -332,13 +337,15 @@ class ShardSessions:
                 shards = await _active_shards(pool)
             finally:
                 await pool.close()
-            if not self.welcomes:
+            is_unsharded = shards is not None and not pool.is_sharded
+            pause = ASK_AFTER_MAX if is_unsharded else min(2 * pause, ASK_AFTER_MAX)
+            if shards and not self.welcomes:
                 self._learn(shards)
 
 
-async def _active_shards(pool: Router) -> list[int]:
-    """The IDs of the active shards. Empty if no node answers."""
+async def _active_shards(pool: Router) -> list[int] | None:
+    """The IDs of the active shards, or None if no node answers."""
     try:
         return [shard.id for shard in (await pool.look_up()).shards]
     except ApiError:
-        return []
+        return None
