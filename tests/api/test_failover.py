@@ -99,9 +99,9 @@ async def net(tmp_path, monkeypatch):
 
 
 @contextlib.asynccontextmanager
-async def working(endpoints, worker_endpoints=None):
-    """A client, once a worker, by default with the same endpoints, has completed a run for it."""
-    worker = Worker(worker_endpoints or endpoints)
+async def working(endpoints):
+    """A client, once a worker with the same endpoints has completed a run for it."""
+    worker = Worker(endpoints)
     worker.add_handler("work", lambda context: None)
     serving = asyncio.create_task(worker.serve())
     try:
@@ -234,8 +234,7 @@ async def test_a_worker_reconnects_until_it_reaches_the_leader_if_nodes_do_not_r
     net.firewalled = True
     for server in net.cluster.servers.values():
         server.relay.close()
-    nodes = [*await net.cluster.followers(), await net.cluster.leader()]
-    # Two load balancers, so that the client takes none of the worker's turns.
-    async with working([await net.proxy(*nodes)], [await net.proxy(*nodes)]) as client:
+    address = await net.proxy(*await net.cluster.followers(), await net.cluster.leader())
+    async with working([address]) as client:
         assert len(await client.list_workers()) == 1
         assert net.relays() == 0
