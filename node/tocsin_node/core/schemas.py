@@ -158,3 +158,5 @@ ARCHIVE = 8
 RESTORED_JOBS = 8
 # Jobs that fired together ignored each other's runs when they checked the backlog downstream.
 CEILING_FOR_EACH_JOB = 8
+
+# Release 0.6.0
