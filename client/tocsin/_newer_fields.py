@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
@@ -68,10 +69,15 @@ _SCHEMAS = {
     for message, names in messages.items()
     for name in names
 }
-_NEWEST = max(FIELDS)
 _ENCODED_JOBS = "tocsin.v1.ApplyJobsRequest.Columns.definitions"
 # An older leader would assign runs with these keys in their payload to workers that reject them.
 _HTTP_KEYS = {"oauth2": 8, "expect_text": 8, "expect_json": 8, "poll_until": 8}
+_HTTP_KEYS |= {"poll_url": 9, "poll_url_header": 9, "trusted_origins": 9}
+# Saves decoding most payloads.
+_MAY_BE_NEWER_HTTP = re.compile(rb"oauth2|expect_|poll_|trusted_origins|secret\.|\\u00[2-7]")
+_URL_SECRET = re.compile(r"\{\{\s*secret\.")
+_OAUTH2_KEYS_AT_8 = {"token_url", "client_id", "secret_name", "scope", "audience", "auth"}
+_NEWEST = max(*FIELDS, *_HTTP_KEYS.values())
 
 
 class NewerField(NamedTuple):
@@ -113,17 +119,24 @@ def _http_payloads(message: Message) -> list[bytes]:
     )
 
 
-def _http_keys(payload: bytes) -> list[NewerField]:
-    named = [key for key in _HTTP_KEYS if key.encode() in payload]  # saves decoding most payloads
+def _http_keys(payload: bytes) -> Iterator[NewerField]:
+    """Keep this in step with the worker features in the leader's dispatch/features.py."""
     try:
-        found = json.loads(payload) if named else None
+        found = json.loads(payload) if _MAY_BE_NEWER_HTTP.search(payload) else None
     except (ValueError, RecursionError):
-        return []
-    return [
-        NewerField(_HTTP_KEYS[key], key)
-        for key in named
-        if isinstance(found, dict) and key in found
-    ]
+        return
+    if not isinstance(found, dict):
+        return
+    yield from (NewerField(schema, key) for key, schema in _HTTP_KEYS.items() if key in found)
+    oauth2 = found["oauth2"] if isinstance(found.get("oauth2"), dict) else {}
+    for url in (found.get("url"), oauth2.get("token_url")):
+        if isinstance(url, str) and _URL_SECRET.search(url):
+            yield NewerField(9, "url with a secret")
+    if oauth2.keys() - _OAUTH2_KEYS_AT_8 or oauth2.get("auth") == "basic-raw":
+        yield NewerField(9, "oauth2 with resource, form fields or basic-raw")
+    for key in ("expect_json", "poll_until", "poll_fail"):
+        if isinstance(text := found.get(key), str) and "=" not in text and " is " in text:
+            yield NewerField(9, f"{key} with a test for presence")
 
 
 def _is_zero_duration(value: object) -> bool:

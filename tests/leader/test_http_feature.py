@@ -1,6 +1,7 @@
 """Older workers and leaders are given no HTTP job with OAuth2, a response check or polling."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -76,3 +77,34 @@ async def test_a_run_waits_for_a_worker_with_the_feature(stored, override):
         )
         await new.greet()
         assert await new.take_runs(1) == [run]
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"url": URL + "?key={{ secret.key }}"},
+        {"oauth2": OPTIONS["oauth2"] | {"token_url": URL + "{{secret.key}}"}},
+        {"oauth2": OPTIONS["oauth2"] | {"resource": URL}},
+        {"oauth2": OPTIONS["oauth2"] | {"form.tenant": "a"}},
+        {"oauth2": OPTIONS["oauth2"] | {"auth": "basic-raw"}},
+        {"expect_json": "error is absent"},
+        {"poll_until": "result is present"},
+        {"poll_until": 200, "poll_fail": "error is present"},
+        {"poll_until": 200, "poll_url": "/{{response.id}}"},
+        {"poll_until": 200, "poll_url_header": "X-Status"},
+        {"trusted_origins": ["https://other.example.com"]},
+    ],
+    ids=str,
+)
+def test_each_later_setting_needs_the_second_feature_and_schema_9(keys):
+    plain = json.dumps({"url": URL, **keys}).encode()
+    for payload in (plain, plain.replace(b"e", rb"\u0065")):
+        assert features.of_payload("http", payload) == ("http-services-2",)
+        assert {newest_field(each, 8).schema for each in requests("http", payload)} == {9}
+
+
+def test_text_that_resembles_a_later_setting_needs_only_the_first_feature():
+    keys = {"body": "{{secret.key}}", "poll_until": "note=it is present", "poll_url_json": "a"}
+    payload = HttpPayload(url=URL, method="POST", **keys).to_json_bytes()
+    assert features.of_payload("http", payload) == ("http-services",)
+    assert {newest_field(each, 8) for each in requests("http", payload)} == {None}

@@ -11,6 +11,7 @@ shortcut does not check the worker's features.
 from __future__ import annotations
 
 import functools
+import re
 
 import msgspec
 
@@ -20,20 +21,28 @@ Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
 HTTP_SERVICES = "http-services"
+HTTP_SERVICES_2 = "http-services-2"
 HTTP_HANDLER = "http"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
 HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
+_URL_SECRET = re.compile(r"\{\{\s*secret\.")
+_OAUTH2_FIRST_KEYS = {"token_url", "client_id", "secret_name", "scope", "audience", "auth"}
 
 
 class _HttpOptions(msgspec.Struct):
-    """The keys of an HTTP job's payload that older workers reject. Their values stay undecoded."""
+    """The keys of an HTTP job's payload that older workers reject, or whose values they might."""
 
-    oauth2: msgspec.Raw = msgspec.Raw()
-    expect_text: msgspec.Raw = msgspec.Raw()
-    expect_json: msgspec.Raw = msgspec.Raw()
-    poll_until: msgspec.Raw = msgspec.Raw()
+    url: object = None
+    oauth2: object = msgspec.UNSET
+    expect_text: object = msgspec.UNSET
+    expect_json: object = msgspec.UNSET
+    poll_until: object = msgspec.UNSET
+    poll_fail: object = None
+    poll_url: msgspec.Raw = msgspec.Raw()
+    poll_url_header: msgspec.Raw = msgspec.Raw()
+    trusted_origins: msgspec.Raw = msgspec.Raw()
 
 
 _decode_options = msgspec.json.Decoder(_HttpOptions).decode
@@ -60,7 +69,24 @@ def _of_http(payload: bytes) -> Features:
         options = _decode_options(payload)
     except (msgspec.DecodeError, ValueError, RecursionError):
         return ()  # Any worker can report an invalid payload.
-    return (HTTP_SERVICES,) if any(msgspec.structs.astuple(options)) else ()
+    if _needs_services_2(options):
+        return (HTTP_SERVICES_2,)
+    given = options.oauth2, options.expect_text, options.expect_json, options.poll_until
+    return (HTTP_SERVICES,) if any(each is not msgspec.UNSET for each in given) else ()
+
+
+def _needs_services_2(options: _HttpOptions) -> bool:
+    """Keep this in step with `_http_keys` in the client's _newer_fields.py."""
+    oauth2 = options.oauth2 if isinstance(options.oauth2, dict) else {}
+    urls = options.url, oauth2.get("token_url")
+    conditions = options.expect_json, options.poll_until, options.poll_fail
+    return (
+        any((options.poll_url, options.poll_url_header, options.trusted_origins))
+        or any(isinstance(url, str) and _URL_SECRET.search(url) for url in urls)
+        or not _OAUTH2_FIRST_KEYS.issuperset(oauth2)
+        or oauth2.get("auth") == "basic-raw"
+        or any(isinstance(text, str) and "=" not in text and " is " in text for text in conditions)
+    )
 
 
 def required_by(run: Run, payload: bytes) -> Features:
