@@ -2102,6 +2102,121 @@ class DeleteJobResponse(_message.Message):
 Global___DeleteJobResponse: _TypeAlias = DeleteJobResponse  # noqa: Y015
 
 @_typing.final
+class CountLossesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    KEEP_ARCHIVED_RUNS_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """Required. A namespace."""
+    keep_archived_runs: _builtins.bool
+    """Count for a sync or a prune, which keeps archived runs from command schema 9. Default: false."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """1 to 1,000 names within it: `{job}` for deleting a job, `{job}/{run}` for cancelling a run, or an
+        empty name for deleting every job of the namespace, also those that only the archive still has.
+        """
+
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 1,000 keys. Counts what CancelByKey would cancel instead. `names` must then be one job."""
+
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        keep_archived_runs: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_archived_runs", b"keep_archived_runs", "keys", b"keys", "names", b"names", "parent", b"parent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountLossesRequest: _TypeAlias = CountLossesRequest  # noqa: Y015
+
+@_typing.final
+class CountLossesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOSSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___Losses]:
+        """One for each name, in request order. A name that does not exist has only zeros."""
+
+    def __init__(
+        self,
+        *,
+        losses: _abc.Iterable[Global___Losses] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["losses", b"losses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountLossesResponse: _TypeAlias = CountLossesResponse  # noqa: Y015
+
+@_typing.final
+class Losses(_message.Message):
+    """What goes with a deleted job or a cancelled run. An unset count is unknown."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIMER_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    ARCHIVED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    KEPT_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    IS_LOWER_BOUND_FIELD_NUMBER: _builtins.int
+    timer_count: _builtins.int
+    """The pending runs that were triggered for a time that has not come."""
+    failed_run_count: _builtins.int
+    """The failed runs in memory, which could still be retried."""
+    archived_run_count: _builtins.int
+    """The runs that are erased from the archive, without parts and hosts. The archive also has the
+    finished runs that are still in memory.
+    """
+    kept_run_count: _builtins.int
+    """The runs that stay in the archive until they expire."""
+    is_lower_bound: _builtins.bool
+    """The archive may hold more runs than were counted: it has a gap, or counting stopped at 100,000."""
+    def __init__(
+        self,
+        *,
+        timer_count: _builtins.int | None = ...,
+        failed_run_count: _builtins.int | None = ...,
+        archived_run_count: _builtins.int | None = ...,
+        kept_run_count: _builtins.int | None = ...,
+        is_lower_bound: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_timer_count", b"_timer_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "kept_run_count", b"kept_run_count", "timer_count", b"timer_count"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_timer_count", b"_timer_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "is_lower_bound", b"is_lower_bound", "kept_run_count", b"kept_run_count", "timer_count", b"timer_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__archived_run_count: _TypeAlias = _typing.Literal["archived_run_count"]  # noqa: Y015
+    _WhichOneofArgType__archived_run_count: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count"]  # noqa: Y015
+    _WhichOneofReturnType__failed_run_count: _TypeAlias = _typing.Literal["failed_run_count"]  # noqa: Y015
+    _WhichOneofArgType__failed_run_count: _TypeAlias = _typing.Literal["_failed_run_count", b"_failed_run_count"]  # noqa: Y015
+    _WhichOneofReturnType__kept_run_count: _TypeAlias = _typing.Literal["kept_run_count"]  # noqa: Y015
+    _WhichOneofArgType__kept_run_count: _TypeAlias = _typing.Literal["_kept_run_count", b"_kept_run_count"]  # noqa: Y015
+    _WhichOneofReturnType__timer_count: _TypeAlias = _typing.Literal["timer_count"]  # noqa: Y015
+    _WhichOneofArgType__timer_count: _TypeAlias = _typing.Literal["_timer_count", b"_timer_count"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__archived_run_count) -> _WhichOneofReturnType__archived_run_count | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__failed_run_count) -> _WhichOneofReturnType__failed_run_count | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__kept_run_count) -> _WhichOneofReturnType__kept_run_count | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__timer_count) -> _WhichOneofReturnType__timer_count | None: ...
+
+Global___Losses: _TypeAlias = Losses  # noqa: Y015
+
+@_typing.final
 class PauseJobRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -71,6 +71,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.DeleteJobRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.DeleteJobResponse.FromString,
                 _registered_method=True)
+        self.CountLosses = channel.unary_unary(
+                '/tocsin.v1.JobService/CountLosses',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.CountLossesRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.CountLossesResponse.FromString,
+                _registered_method=True)
         self.PauseJob = channel.unary_unary(
                 '/tocsin.v1.JobService/PauseJob',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.PauseJobRequest.SerializeToString,
@@ -232,6 +237,14 @@ class JobServiceServicer(object):
     def DeleteJob(self, request, context):
         """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
         unless `cancel_active_runs` is set.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CountLosses(self, request, context):
+        """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
+        runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -438,6 +451,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.DeleteJob,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.DeleteJobRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.DeleteJobResponse.SerializeToString,
+            ),
+            'CountLosses': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountLosses,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.CountLossesRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.CountLossesResponse.SerializeToString,
             ),
             'PauseJob': grpc.unary_unary_rpc_method_handler(
                     servicer.PauseJob,
@@ -736,6 +754,33 @@ class JobService(object):
             '/tocsin.v1.JobService/DeleteJob',
             tocsin_dot_v1_dot_job__pb2.DeleteJobRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.DeleteJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CountLosses(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/CountLosses',
+            tocsin_dot_v1_dot_job__pb2.CountLossesRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.CountLossesResponse.FromString,
             options,
             channel_credentials,
             insecure,

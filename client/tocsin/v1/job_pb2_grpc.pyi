@@ -59,6 +59,10 @@ class JobServiceStub:
     """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
     unless `cancel_active_runs` is set.
     """
+    CountLosses: _grpc.UnaryUnaryMultiCallable[_job_pb2.CountLossesRequest, _job_pb2.CountLossesResponse]
+    """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
+    runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+    """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
     `hold` is set.
@@ -162,6 +166,10 @@ class JobServiceAsyncStub(JobServiceStub):
     DeleteJob: _aio.UnaryUnaryMultiCallable[_job_pb2.DeleteJobRequest, _job_pb2.DeleteJobResponse]  # type: ignore[assignment]
     """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
     unless `cancel_active_runs` is set.
+    """
+    CountLosses: _aio.UnaryUnaryMultiCallable[_job_pb2.CountLossesRequest, _job_pb2.CountLossesResponse]  # type: ignore[assignment]
+    """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
+    runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
     """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
@@ -305,6 +313,16 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.DeleteJobResponse, _abc.Awaitable[_job_pb2.DeleteJobResponse]]:
         """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
         unless `cancel_active_runs` is set.
+        """
+
+    @_abc_1.abstractmethod
+    def CountLosses(
+        self,
+        request: _job_pb2.CountLossesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.CountLossesResponse, _abc.Awaitable[_job_pb2.CountLossesResponse]]:
+        """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
+        runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
         """
 
     @_abc_1.abstractmethod

@@ -1261,6 +1261,7 @@ class CancelRunsResponse(_message.Message):
     CHANGED_COUNT_FIELD_NUMBER: _builtins.int
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     MATCHED_JOBS_FIELD_NUMBER: _builtins.int
+    TIMER_COUNT_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
@@ -1269,6 +1270,10 @@ class CancelRunsResponse(_message.Message):
     """The leader is still processing the filter, and continues even if the caller stops waiting.
     Repeat the request with the same ID to get its progress. After a leader change, the repeat
     continues with the remaining runs and changes none twice.
+    """
+    timer_count: _builtins.int
+    """For a filter, how many of the matching runs were triggered for a time that had not come. Unset
+    if that is unknown: before 0.6.0, and after a leader change during the request.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
@@ -1286,12 +1291,15 @@ class CancelRunsResponse(_message.Message):
         changed_count: _builtins.int = ...,
         in_progress: _builtins.bool = ...,
         matched_jobs: _abc.Iterable[Global___MatchedJob] | None = ...,
+        timer_count: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_timer_count", b"_timer_count", "timer_count", b"timer_count"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timer_count", b"_timer_count", "changed_count", b"changed_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "timer_count", b"timer_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__timer_count: _TypeAlias = _typing.Literal["timer_count"]  # noqa: Y015
+    _WhichOneofArgType__timer_count: _TypeAlias = _typing.Literal["_timer_count", b"_timer_count"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__timer_count) -> _WhichOneofReturnType__timer_count | None: ...
 
 Global___CancelRunsResponse: _TypeAlias = CancelRunsResponse  # noqa: Y015
 

@@ -19,6 +19,7 @@ from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._handled import HandledWork
 from tocsin_node.service.jobs._keys import GetRun, Keys
+from tocsin_node.service.jobs._losses import LossCounts
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
@@ -89,6 +90,8 @@ class JobService:
         definitions = Definitions(replica, open_archive)
         self.ListJobChanges = definitions.ListJobChanges
         self.ListJobsAsOf = definitions.ListJobsAsOf
+
+        self.CountLosses = LossCounts(replica, reads.names, open_archive).CountLosses
 
         keys = Keys(replica, get_run, open_archive)
         self.GetByKey = keys.GetByKey

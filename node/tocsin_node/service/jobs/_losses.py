@@ -1,0 +1,112 @@
+"""Counts what would go with a deleted job or a cancelled run. No count visits a job's timers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.store.last_runs import dead_letter_count
+from tocsin_node.replica import Replica
+from tocsin_node.service._pages import SortedNames
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.history.runs import ArchivedRuns, OpenArchive
+
+NAMES_MAX = 1_000
+ROWS_MAX = 100_000  # archived rows read for one name, which takes about 0.2 s
+
+# A retried run has a row for each time that it ended.
+_COUNT = """SELECT owner_ms, count(DISTINCT name || create_index), count(*) FROM (
+    SELECT owner_ms, name, create_index FROM runs WHERE {} = ? AND is_child = 0 AND end_ms > ?
+    AND NOT EXISTS (SELECT 1 FROM gone
+        WHERE gone.job = runs.job AND gone.uid = runs.uid AND gone.time_ms >= runs.restore_ms)
+    LIMIT ?) GROUP BY owner_ms"""
+
+
+class LossCounts(ServiceBase):
+    def __init__(
+        self, replica: Replica, names: Callable[[], SortedNames], open_archive: OpenArchive
+    ) -> None:
+        super().__init__(replica)
+        self._names = names
+        self._open_archive = open_archive
+
+    async def CountLosses(  # noqa: N802
+        self, request: job_pb2.CountLossesRequest, context: CallContext
+    ) -> job_pb2.CountLossesResponse:
+        _check(request)
+        await self._fresh(False, context)
+        state, namespace = self._replica.state, request.parent
+        archive, response = self._open_archive(context), job_pb2.CountLossesResponse()
+        deleted = []
+        for own in request.names:
+            name = f"{namespace}/{own}"
+            losses = response.losses.add(
+                timer_count=0, failed_run_count=0, archived_run_count=0, kept_run_count=0
+            )
+            if request.keys:
+                for key in dict.fromkeys(request.keys):
+                    older = state.keyed.unfinished.get((name, key), ())
+                    losses.timer_count += self._timers([state.keyed.newest(name, key), *older])
+                    await archive.pace.pause_if_expired()
+            elif "/" in own:
+                losses.timer_count = self._timers([name])
+            else:
+                deleted.append((name, losses))
+                for job in [name] if own else self._jobs_from(name):
+                    self._add_job(losses, job)
+                    await archive.pace.pause_if_expired()
+            await archive.pace.pause_if_expired()
+        if deleted and archive.is_on:
+            is_kept = request.keep_archived_runs and state.schema >= 9
+            field = "kept_run_count" if is_kept else "archived_run_count"
+            await _add_archived(archive, namespace, deleted, field)
+        return response
+
+    def _jobs_from(self, prefix: str) -> Iterator[str]:
+        last = prefix
+        while (found := self._names().after(last, most=1)) and found[0].startswith(prefix):
+            yield (last := found[0])
+
+    def _timers(self, names: Iterable[str]) -> int:
+        runs, now_ms = self._replica.state.runs, self._replica.clock.now_ms()
+        return sum(runs[name].is_for_later(now_ms) for name in names if name in runs)
+
+    def _add_job(self, losses: job_pb2.Losses, job: str) -> None:
+        state = self._replica.state
+        if state.job(job) is not None and (own := state.run_indexes.get(job)) is not None:
+            losses.timer_count += len(own.pending) - own.queued(self._replica.clock.now_ms())
+            losses.failed_run_count += dead_letter_count(state, job)
+
+
+def _check(request: job_pb2.CountLossesRequest) -> None:
+    faults, names = Violations(), request.names
+    if not admission.parent(request.parent, "parent", faults, job_allowed=False).namespace:
+        faults.add("parent", "a namespace is required")
+    if not 1 <= len(names) <= NAMES_MAX or len(set(names)) < len(names):
+        faults.add("names", f"got {len(names)} names, allowed: 1 to {NAMES_MAX} different ones")
+    if request.keys and (len(names) != 1 or len(request.keys) > NAMES_MAX):
+        faults.add("keys", f"allowed: at most {NAMES_MAX} keys of one job")
+    faults.refuse_if_any()
+
+
+async def _add_archived(
+    archive: ArchivedRuns, namespace: str, deleted: list[tuple[str, job_pb2.Losses]], field: str
+) -> None:
+    """Sets a count for each job or `namespace/`. It stays unset if the archive cannot answer."""
+    for _, losses in deleted:
+        losses.ClearField(field)  # type: ignore[arg-type]
+    with archive.optional():
+        await archive.flush()
+        await archive.coverage(namespace)
+        for name, losses in deleted:
+            column, value = ("namespace", namespace) if name.endswith("/") else ("job", name)
+            values = [value, archive.owned_since_ms(name), ROWS_MAX]
+            rows = (await archive.query(_COUNT.format(column), values)).rows
+            count = sum(runs for owner_ms, runs, _ in rows if archive.is_owner(name, owner_ms))
+            is_partial = bool(archive.reach.problem) or sum(row[2] for row in rows) == ROWS_MAX
+            if count or not is_partial:
+                setattr(losses, field, count)
+                losses.is_lower_bound = is_partial
