@@ -1,20 +1,23 @@
-"""The `AsyncClient` methods that read past definitions from the archive."""
+"""The `AsyncClient` methods that read past definitions and counts from the archive."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import datetime
 
 from google.protobuf.message import Message
 
 from tocsin import _convert
 from tocsin._convert.job import from_job_change
-from tocsin._convert.reader import read_optional
+from tocsin._convert.reader import read, read_optional
+from tocsin._items import items
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._later import needing_release
 from tocsin.client._names import to_name
-from tocsin.types import ArchiveReach, Job, JobChange
+from tocsin.types import ArchiveReach, Job, JobChange, Losses
 from tocsin.v1 import job_pb2
+
+COUNTED_AT_ONCE = 200  # names that share one time limit for the archive
 
 
 class HistoryCalls(ServiceCalls):
@@ -57,6 +60,54 @@ class HistoryCalls(ServiceCalls):
         with needing_release("0.5.0", "read past definitions", ""):
             pages = self._pages(lambda s: s.jobs.ListJobsAsOf, request)
             return [_convert.from_job(job) async for page in pages for job in page.jobs]
+
+    async def count_losses(
+        self,
+        jobs: Sequence[str] = (),
+        *,
+        runs: Sequence[str] = (),
+        keys: Sequence[str] = (),
+        keep_archived_runs: bool = False,
+    ) -> dict[str, Losses]:
+        """Counts what would go with each job or run, by the given name. Changes nothing.
+
+        Args:
+            jobs: Jobs to delete. `namespace/` stands for all of its jobs.
+            runs: Runs to cancel.
+            keys: Count what `cancel_by_key` would cancel in the one job, instead of deleting it.
+            keep_archived_runs: As for `delete_job`.
+
+        Raises:
+            FailedPrecondition: The `reason` is `SCHEMA_TOO_OLD` for a node before 0.6.0.
+
+        Example:
+            >>> run = client.trigger("report", delay="2h")
+            >>> print(client.count_losses(["report"])["report"])
+            1 future timer
+        """
+        namespaces: dict[str, dict[str, list[str]]] = {}
+        for slashes, names in ((1, items(jobs)), (2, items(runs))):
+            for name in names:
+                full = name if name.count("/") >= slashes else f"default/{name}"
+                namespace, _, own = full.partition("/")
+                namespaces.setdefault(namespace, {}).setdefault(own, []).append(name)
+        found: dict[str, Losses] = {}
+        for namespace, given in namespaces.items():
+            wanted = list(given)
+            for start in range(0, len(wanted), COUNTED_AT_ONCE):
+                request = job_pb2.CountLossesRequest(
+                    parent=namespace,
+                    names=wanted[start : start + COUNTED_AT_ONCE],
+                    keys=items(keys),
+                    keep_archived_runs=keep_archived_runs,
+                )
+                with needing_release("0.6.0", "count what would be lost", ""):
+                    response = await self._pool.call(
+                        lambda s: s.jobs.CountLosses, request, within=self.timeout
+                    )
+                for own, losses in zip(request.names, response.losses, strict=True):
+                    found |= dict.fromkeys(given[own], read(Losses, losses))
+        return found
 
 
 def report_reach(page: Message, on_reach: Callable[[ArchiveReach], None] | None) -> None:

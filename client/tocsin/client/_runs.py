@@ -438,7 +438,9 @@ class RunCalls(ServiceCalls):
 async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | None) -> WideChange:
     while True:
         response = await ask()
+        has_timers = hasattr(response, "timer_count") and response.HasField("timer_count")
         change = WideChange(
+            timer_count=response.timer_count if has_timers else None,
             matched_count=response.matched_count,
             changed_count=response.changed_count,
             matched_jobs={each.job: each.run_count for each in response.matched_jobs},

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from tocsin._losses import Losses
 from tocsin._needs import JobTimes, Need
 from tocsin.calendar import OnExcluded, WideChangeProgress
 from tocsin.diagnostics import Stall
@@ -95,6 +96,7 @@ __all__ = [
     "JobRepair",
     "JobResult",
     "JobTimes",
+    "Losses",
     "Member",
     "MisfirePolicy",
     "Need",

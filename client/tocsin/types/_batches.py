@@ -127,6 +127,8 @@ class WideChange:
             runs. They are not in `matched_count`.
         warnings: If nothing matched, the filter's parameters that no job declares. Each is also
             logged.
+        timer_count: For a cancellation, how many of the runs were triggered for a time that had not
+            come. None if that is unknown.
     """
 
     matched_count: int
@@ -135,6 +137,7 @@ class WideChange:
     dropped_count: int = 0
     superseded_count: int = 0
     warnings: tuple[str, ...] = ()
+    timer_count: int | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, kw_only=True)

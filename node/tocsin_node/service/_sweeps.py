@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from itertools import chain, islice
@@ -39,6 +39,7 @@ from tocsin_node.service.node_limit import NodeLimit
 
 SLICE_RUNS = 100  # runs per log entry: a few milliseconds of work for each node
 SWEEPS_MAX = 100  # concurrent sweeps on one node
+TIMER_COUNTS_MAX = 1_000  # the newest sweeps whose cancelled timers a node remembers
 ANSWER_WITHIN_S = 2.0  # after this long, the call returns the progress so far
 
 _T = TypeVar("_T")
@@ -75,6 +76,7 @@ class Sweeps:
         self._slices = slices
         # The request digest and the task of each running sweep, by request id.
         self._tasks: dict[str, tuple[bytes, asyncio.Task[Any]]] = {}
+        self._timer_counts: dict[str, int] = {}  # by request id, for sweeps that began here
         self._limit = NodeLimit(replica, shares.BULK_OPERATIONS, SWEEPS_MAX)
 
     async def close(self) -> None:
@@ -153,16 +155,25 @@ class Sweeps:
         count = 0 if more.is_copy else more.changed_count
         return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 
-    async def count(self, sweep: SweepRequest) -> Counter[str]:
-        """Counts the runs that a request would change, by job."""
-        index = self._replica.state.index + 1
-        return Counter(name.rpartition("/")[0] for name in await self._matching(sweep, index))
+    async def count(self, sweep: SweepRequest) -> tuple[Counter[str], int]:
+        """Counts the runs that a request would change, by job, and the future timers among them."""
+        by_job, timer_count = Counter[str](), 0
+        names = await self._matching(sweep, self._replica.state.index + 1)
+        async for part in self._slices.begin().parts(names):
+            by_job.update(name.rpartition("/")[0] for name in part)
+            timer_count += count_timers(self._replica, part)
+        return by_job, timer_count
+
+    def timer_count(self, key: RequestKey) -> int | None:
+        """How many future timers a sweep has cancelled. None unless this node did all of it."""
+        return self._timer_counts.get(self._replica.state.requests.id_of(key))
 
     async def _sweep(self, key: RequestKey, sweep: SweepRequest) -> Sweep:
         known = self._replica.state.requests.find(key)
         index = self._replica.state.index + 1 if known is None else known.index
         names = [] if self._so_far(key).done else await self._matching(sweep, index)
-        at = 0
+        request_id, counts = self._replica.state.requests.id_of(key), self._timer_counts
+        at = timer_count = 0
         while True:
             part = tuple(names[at : at + SLICE_RUNS])
             if not sweep.retry:
@@ -180,9 +191,14 @@ class Sweeps:
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)
+            timer_count += count_timers(self._replica, part)
             swept = (await self._replica.execute(command)).value
             assert isinstance(swept, Sweep), f"a sweep gave {swept!r}"
             if swept.done or is_last:
+                if known is None:
+                    counts[request_id] = timer_count
+                    if len(counts) > TIMER_COUNTS_MAX:
+                        del counts[next(iter(counts))]
                 return swept
 
     async def _matching(self, sweep: SweepRequest, index: int) -> list[str]:
@@ -242,3 +258,9 @@ class Sweeps:
         del self._tasks[request_id]
         if not task.cancelled() and (error := task.exception()) is not None:
             log.info("bulk operation %s was interrupted: %s", request_id, error)
+
+
+def count_timers(replica: Replica, names: Iterable[str]) -> int:
+    """How many of these runs are pending for a time that has not come."""
+    runs, now_ms = replica.state.runs, replica.clock.now_ms()
+    return sum(runs[name].is_for_later(now_ms) for name in names if name in runs)

@@ -497,14 +497,14 @@ class RunService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(False, context)
         if request.validate_only:
-            by_job = await self.sweeps.count(sweep)
+            by_job, timer_count = await self.sweeps.count(sweep)
             most = sorted(by_job.items(), key=lambda item: (-item[1], item[0]))[:JOBS_LISTED_MAX]
             return {
                 "matched_count": by_job.total(),
                 "matched_jobs": [
                     run_pb2.MatchedJob(job=job, run_count=count) for job, count in most
                 ],
-            }
+            } | ({} if sweep.retry else {"timer_count": timer_count})
         if request.parent and self._replica.state.sharding.is_sharded:
             await self.check_sweep_id(request, context)
         body = _sweep_digest(request, sweep.reason)
@@ -513,15 +513,17 @@ class RunService(ServiceBase):
         if context.accepted_ms:
             sweep = sweep.as_of(context.accepted_ms)
         swept = await self.sweeps.change(key, sweep, holder=whose, timeout=context.timeout_s())
+        own_count = swept.matched_count
         if swept.done and not request.parent:
             swept = await self.sweeps.change_arrived(
                 key, sweep, swept, holder=whose, timeout=context.timeout_s()
             )
+        knows_timers = not sweep.retry and swept.matched_count == own_count
         return {
             "matched_count": swept.matched_count,
             "changed_count": swept.changed_count,
             "in_progress": not swept.done,
-        }
+        } | ({"timer_count": self.sweeps.timer_count(key)} if knows_timers else {})
 
     def shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
         """Converts a run, adding why it waits and its progress, which only the leader knows."""

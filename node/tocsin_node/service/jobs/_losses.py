@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
@@ -10,6 +10,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import SortedNames
+from tocsin_node.service._sweeps import count_timers
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history.runs import ArchivedRuns, OpenArchive
@@ -48,11 +49,14 @@ class LossCounts(ServiceBase):
             )
             if request.keys:
                 for key in dict.fromkeys(request.keys):
-                    older = state.keyed.unfinished.get((name, key), ())
-                    losses.timer_count += self._timers([state.keyed.newest(name, key), *older])
+                    runs = (
+                        state.keyed.newest(name, key),
+                        *state.keyed.unfinished.get((name, key), ()),
+                    )
+                    losses.timer_count += count_timers(self._replica, runs)
                     await archive.pace.pause_if_expired()
             elif "/" in own:
-                losses.timer_count = self._timers([name])
+                losses.timer_count = count_timers(self._replica, [name])
             else:
                 deleted.append((name, losses))
                 for job in [name] if own else self._jobs_from(name):
@@ -67,12 +71,9 @@ class LossCounts(ServiceBase):
 
     def _jobs_from(self, prefix: str) -> Iterator[str]:
         last = prefix
-        while (found := self._names().after(last, most=1)) and found[0].startswith(prefix):
-            yield (last := found[0])
-
-    def _timers(self, names: Iterable[str]) -> int:
-        runs, now_ms = self._replica.state.runs, self._replica.clock.now_ms()
-        return sum(runs[name].is_for_later(now_ms) for name in names if name in runs)
+        while last.startswith(prefix) and (found := self._names().after(last, most=NAMES_MAX)):
+            yield from (name for name in found if name.startswith(prefix))
+            last = found[-1]
 
     def _add_job(self, losses: job_pb2.Losses, job: str) -> None:
         state = self._replica.state

@@ -79,9 +79,11 @@ def swept(responses: list[Any]) -> Message:
     own = (
         ["dropped_count", "superseded_count"]
         if isinstance(responses[0], run_pb2.RetryRunsResponse)
-        else []
+        else ["timer_count"]
     )
     merged: run_pb2.CancelRunsResponse = _summed(responses, "matched_count", "changed_count", *own)
+    if "timer_count" in own and not all(each.HasField("timer_count") for each in responses):
+        merged.ClearField("timer_count")
     merged.in_progress = any(each.in_progress for each in responses)
     jobs = sorted(_all(responses, "matched_jobs"), key=lambda job: (-job.run_count, job.job))
     _set(merged.matched_jobs, jobs, JOBS_LISTED_MAX)

@@ -1,0 +1,47 @@
+"""Counts what a command is about to destroy. A failed count never refuses the command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from tocsin._losses import Losses
+from tocsin.errors import ApiError, Unavailable
+from tocsin.types import Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+
+def of_jobs(client: Client, jobs: Iterable[Job | str], *, keep: bool = False) -> dict[str, Losses]:
+    """Counts for deleting jobs or a `namespace/`, or with `keep`, for pruning them."""
+    named = {job if isinstance(job, str) else job.name: job for job in jobs}
+    try:
+        return client.count_losses(list(named), keep_archived_runs=keep)
+    except Unavailable:
+        raise
+    except ApiError:
+        return {name: without_count(job) for name, job in named.items()}
+
+
+def without_count(job: Job | str) -> Losses:
+    """What the job itself shows. Nodes before 0.5.0 report no timers, even if it has some."""
+    if isinstance(job, str):
+        return Losses(timer_count=None, failed_run_count=None, archived_run_count=None)
+    timer_count = (job.deferred_run_count or None) if job.active_run_count else 0
+    return Losses(
+        timer_count=timer_count, failed_run_count=job.dead_letter_count, archived_run_count=None
+    )
+
+
+def of_cancelling(
+    client: Client, *, runs: Sequence[str] = (), job: str = "", keys: Sequence[str] = ()
+) -> dict[str, Losses]:
+    """Counts for cancelling each of some runs, or some keys of a job."""
+    jobs = [job] if job else []
+    try:
+        return client.count_losses(jobs, runs=runs, keys=keys)
+    except Unavailable:
+        raise
+    except ApiError:
+        return dict.fromkeys([*jobs, *runs], Losses(timer_count=None))
