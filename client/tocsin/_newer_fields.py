@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import DecodeError, Message
 
+from tocsin import _scripts
 from tocsin.v1 import job_pb2
 
 _INPUT = ("params", "args", "env")
@@ -94,8 +95,11 @@ def newest_field(request: Message, known: int) -> NewerField | None:
 
 
 def _set_fields(message: Message) -> Iterator[NewerField]:
-    for payload in _http_payloads(message):
+    for payload in _payloads(message, "http"):
         yield from _http_keys(payload)
+    for payload in _payloads(message, _scripts.HANDLER):
+        if key := _scripts.newer_key(payload):
+            yield NewerField(_scripts.SCHEMA, key)
     for field, value in message.ListFields():
         if (schema := _SCHEMAS.get(field.full_name)) is not None and not _is_zero_duration(value):
             yield NewerField(schema, field.name)
@@ -108,14 +112,14 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
             yield from _set_fields(item)
 
 
-def _http_payloads(message: Message) -> list[bytes]:
+def _payloads(message: Message, handler: str) -> list[bytes]:
     if isinstance(message, job_pb2.ApplyJobsRequest.Columns):
         jobs = enumerate(map(_decoded_job, message.definitions))
-        http = {place for place, job in jobs if job.handler == "http"}
-        pairs = zip(message.places, message.payloads, strict=False) if http else ()
-        return [payload for place, payload in pairs if place in http]
+        own = {place for place, job in jobs if job.handler == handler}
+        pairs = zip(message.places, message.payloads, strict=False) if own else ()
+        return [payload for place, payload in pairs if place in own]
     return (
-        [message.payload] if isinstance(message, job_pb2.Job) and message.handler == "http" else []
+        [message.payload] if isinstance(message, job_pb2.Job) and message.handler == handler else []
     )
 
 

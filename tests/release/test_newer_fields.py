@@ -29,7 +29,7 @@ EXEMPT = {
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications ListStallsRequest.undone
+        ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
         ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
         ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads
     """,

@@ -1114,6 +1114,7 @@ class ListStallsRequest(_message.Message):
     NOTIFICATIONS_FIELD_NUMBER: _builtins.int
     UNDONE_FIELD_NUMBER: _builtins.int
     SHORT_LEASES_FIELD_NUMBER: _builtins.int
+    IGNORED_SHEBANGS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1136,6 +1137,11 @@ class ListStallsRequest(_message.Message):
     `short_lease`, and the subject is their namespace. An older leader ignores this field.
     Default: false.
     """
+    ignored_shebangs: _builtins.bool
+    """Instead of stalls, list the shell jobs whose `#!` line is ignored. The kind is
+    `ignored_shebang`, and the subject is their namespace. An older leader ignores this field.
+    Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1144,10 +1150,11 @@ class ListStallsRequest(_message.Message):
         notifications: _builtins.bool = ...,
         undone: _builtins.bool = ...,
         short_leases: _builtins.bool = ...,
+        ignored_shebangs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["notifications", b"notifications", "parent", b"parent", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -60,7 +60,8 @@ GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a
 # Two shards can both assign a run for the same free slot. A confirmed run that finds its slot taken
 # waits this many seconds for another, and is then returned to its leader.
 CROSSED_WITHIN = 0.25
-FEATURES = ("params", "fan-out", "http-services")  # the optional features that this worker supports
+# The optional features that this worker supports.
+FEATURES = ("params", "fan-out", "http-services", "scripts")
 
 
 class Attempt(Stoppable, Protocol):

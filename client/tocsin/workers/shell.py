@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
+import shutil
 import signal
+import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from tocsin import _scripts
 from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import supervise
 from tocsin.client import Endpoints
@@ -21,7 +25,13 @@ from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.worker._environment import secret_values
 from tocsin.worker._output import Output
 from tocsin.worker._secrets import LogMasker, Masker, Secrets, namespace_of
-from tocsin.workers.shell_environment import ShellPolicy, directory_or_root, environment, identity
+from tocsin.workers.shell_environment import (
+    ShellPolicy,
+    directory_or_root,
+    environment,
+    identity,
+    shell_words,
+)
 from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadError
 
 __all__ = ["ShellPolicy", "create_shell_worker", "run_shell"]
@@ -101,12 +111,13 @@ def run_shell(
         log=functools.partial(context.control.log, in_report=context.handler == HANDLER)
     )
     try:
-        ended = supervise(
-            command,
-            context.control,
-            [lambda chunk: output.add(masker.feed(chunk))],
-            stdin=None if payload.stdin is None else payload.stdin.encode(),
-        )
+        with _as_script(command, payload) as complete:
+            ended = supervise(
+                complete,
+                context.control,
+                [lambda chunk: output.add(masker.feed(chunk))],
+                stdin=None if payload.stdin is None else payload.stdin.encode(),
+            )
     except AttemptFailed:
         context.control.record(output.details(None))
         raise
@@ -139,7 +150,7 @@ def _prepare(
         for variable, name in payload.secret_env.items()
     }
     command = Command(
-        argv=[payload.shell, "-c", payload.command],
+        argv=[*shell_words(payload.shell), "-c", payload.command],
         env=environment(context, payload, inherited | secrets),
         cwd=payload.cwd or directory_or_root(inherited["HOME"]),
         grace=kill_grace if payload.kill_grace_s is None else payload.kill_grace_s,
@@ -147,6 +158,48 @@ def _prepare(
         identity=None if account is None else identity(account),
     )
     return command, LogMasker([*secrets.values(), *secret_values({**inherited, **payload.env})])
+
+
+@contextlib.contextmanager
+def _as_script(command: Command, payload: ShellPayload) -> Iterator[Command]:
+    """Gives a script to its interpreter as a file, since only shells and a few others have `-c`."""
+    if not payload.shebang:
+        yield command
+        return
+    words = _scripts.interpreter(payload.command)
+    program = _scripts.program(words)
+    with contextlib.ExitStack() as stack:
+        try:
+            # Otherwise `env` would report this as exit code 127, like the script's own failure.
+            if words[1:] == [program] and not shutil.which(program, path=command.env["PATH"]):
+                raise FileNotFoundError("it is not installed in the job's PATH")
+            path = _script_file(payload.command.lstrip(_scripts.BLANKS), command, stack)
+        except OSError as error:
+            raise AttemptFailed(f"cannot start {program}: {error}", kind="start-failed") from None
+        yield command._replace(argv=[*words, path])
+
+
+def _script_file(text: str, command: Command, stack: contextlib.ExitStack) -> str:
+    """Writes a file that only the command's user can read, and returns its path.
+
+    It has a folder of its own, because some interpreters import modules from beside a script.
+    """
+    try:
+        made = tempfile.TemporaryDirectory(prefix="tocsin-", ignore_cleanup_errors=True)
+    except OSError:  # A read-only container has no temporary folder.
+        if command.identity is not None or not hasattr(os, "memfd_create"):
+            raise
+        file = os.memfd_create("script")
+        stack.callback(os.close, file)
+        path = Path(f"/proc/{os.getpid()}/fd/{file}")
+    else:
+        path = Path(stack.enter_context(made), "script")
+        path.touch(0o700)
+    path.write_bytes(text.encode())
+    if command.identity is not None:
+        os.chown(path, *command.identity[:2])
+        path.parent.chmod(0o711)
+    return str(path)
 
 
 def _name(process: ProcessExit) -> tuple[str, str]:

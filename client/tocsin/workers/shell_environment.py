@@ -5,12 +5,14 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tocsin import _scripts
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
 from tocsin.params import text_of
@@ -94,9 +96,16 @@ class ShellPolicy:
 
 def environment(context: Context, payload: ShellPayload, base: Mapping[str, str]) -> dict[str, str]:
     """A command's variables: `base`, then the job's, then the attempt's. Later ones win."""
+    shell = _scripts.program(words) if (words := shell_words(payload.shell))[1:] else words[0]
     # Python buffers output to a pipe, which would leave the log of a hung script empty.
-    env = {"PYTHONUNBUFFERED": "1", **base, "SHELL": payload.shell, **payload.env}
+    env = {"PYTHONUNBUFFERED": "1", **base, "SHELL": shell, **payload.env}
     return env | attempt_variables(context)
+
+
+def shell_words(shell: str) -> list[str]:
+    """A job's `shell` as a program and its arguments. The path of a program may contain spaces."""
+    is_path = not _scripts.has_options(shell) or os.path.isfile(shell)
+    return [shell] if is_path else shlex.split(shell)
 
 
 def attempt_variables(context: Context) -> dict[str, str]:

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
+from tocsin import _scripts
 from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.errors import TocsinError
 
-HANDLER = "shell"
-DEFAULT_SHELL = "/bin/sh"
+HANDLER = _scripts.HANDLER
+DEFAULT_SHELL = _scripts.DEFAULT_SHELL
 
 ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 USER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,255}")
@@ -32,13 +34,19 @@ class ShellPayloadError(TocsinError, ValueError):
     """
 
 
+class _NotGiven(str):
+    """The default shell, as distinct from the same path given by the caller."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class ShellPayload:
     """One shell command and its environment.
 
     Attributes:
         command: given to the shell as one text (`shell -c command`); not empty.
-        shell: absolute path of the shell.
+        shell: absolute path of the shell, and any options. Without it, a `#!` line counts.
         env: variables that are set for the command, over those that the worker passes on; the
             worker's own TOCSIN_ variables win over both.
         stdin: text that the command can read; None is an empty input.
@@ -48,13 +56,15 @@ class ShellPayload:
         secret_env: variables whose values are the worker's secrets, as variable: secret name.
         background: "leave", "wait" for or "kill" the processes that remain when the shell exits.
         kill_grace_s: seconds from SIGTERM to SIGKILL; None is the worker's default.
+        shebang: whether the interpreter on the command's `#!` line runs it, in place of `shell`.
+            By default it does, if there is such a line and no `shell` is given.
 
     Raises:
         ShellPayloadError: at construction, if a field is invalid.
     """
 
     command: str
-    shell: str = DEFAULT_SHELL
+    shell: str = _NotGiven(DEFAULT_SHELL)
     env: Mapping[str, str] = field(default_factory=dict)
     stdin: str | None = None
     cwd: str | None = None
@@ -62,12 +72,13 @@ class ShellPayload:
     secret_env: Mapping[str, str] = field(default_factory=dict)
     background: str = "leave"
     kill_grace_s: float | None = None
+    shebang: bool | None = None
 
     def __post_init__(self) -> None:
         _check_text("command", self.command)
         if not self.command.strip():
             raise ShellPayloadError(f"command: got {self.command!r}, expected a command")
-        _check_path("shell", self.shell)
+        self._settle_interpreter()
         _check_variables("env", self.env)
         _check_variables("secret_env", self.secret_env)
         for name, secret in self.secret_env.items():
@@ -95,6 +106,25 @@ class ShellPayload:
                 f"kill_grace_s: got {_kind(grace)}, expected 0 to {KILL_GRACE_MAX_S} seconds"
             )
 
+    def _settle_interpreter(self) -> None:
+        _check_path("shell", self.shell)
+        limit, has_line = _scripts.LINE_CHARS_MAX, bool(_scripts.interpreter(self.command))
+        if self.shebang is None:
+            object.__setattr__(self, "shebang", has_line and isinstance(self.shell, _NotGiven))
+        object.__setattr__(self, "shell", str(self.shell))
+        if not isinstance(self.shebang, bool):
+            raise ShellPayloadError(f"shebang: got {_kind(self.shebang)}, expected true or false")
+        if self.shebang and (not has_line or self.shell != DEFAULT_SHELL):
+            raise ShellPayloadError("shebang: needs a command with a #! line, and no shell")
+        if self.shebang and len(self.command.lstrip(_scripts.BLANKS).partition("\n")[0]) > limit:
+            raise ShellPayloadError(f"command: the #! line is longer than {limit} characters")
+        if len(self.shell) > limit:
+            raise ShellPayloadError(f"shell: is longer than {limit} characters")
+        try:
+            shlex.split(self.shell if _scripts.has_options(self.shell) else "")
+        except ValueError as error:
+            raise ShellPayloadError(f"shell: cannot be split into words ({error})") from None
+
     def to_json_bytes(self) -> bytes:
         """The canonical bytes; equal payloads give equal bytes."""
         value: dict[str, Any] = {
@@ -109,15 +139,15 @@ class ShellPayload:
             "background": None if self.background == "leave" else self.background,
             "kill_grace_s": None if self.kill_grace_s is None else float(self.kill_grace_s),
             "secret_env": dict(self.secret_env) or None,
+            "shebang": self.shebang or None,
             "user": self.user,
         }
         value |= {key: part for key, part in newer.items() if part is not None}
-        text = json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
-        return text.encode()
+        return _scripts.encode(value)
 
     @classmethod
     def from_json_bytes(cls, payload: bytes) -> ShellPayload:
-        """Reads a payload; `command` is required, the rest has the defaults of the class.
+        """Reads a payload; `command` is required, `shebang` is false unless it says otherwise.
 
         Raises:
             ShellPayloadError: it is not JSON, has unknown keys, or a field is invalid.
@@ -133,7 +163,7 @@ class ShellPayload:
             raise ShellPayloadError(f"got the key {unknown[0]!r}, expected {', '.join(_KEY_ORDER)}")
         if "command" not in value:
             raise ShellPayloadError("command: got nothing, expected a command")
-        return cls(**value)
+        return cls(**{"shell": DEFAULT_SHELL, **value})
 
 
 _KEY_ORDER = tuple(each.name for each in fields(ShellPayload))

@@ -378,7 +378,7 @@ class Dispatcher(LeaderLoop):
                     continue
             spec, stage = run.template, run.stage
             # An edit of the payload alone keeps the template, but can require another feature.
-            may_differ = spec is not ticket.spec or spec.handler == features.HTTP_HANDLER
+            may_differ = spec is not ticket.spec or spec.handler in features.BY_HANDLER
             if not there:
                 lost.append(Release(name, token, "its worker's session ended"))
             elif stage.cancel_requested:

@@ -15,6 +15,7 @@ import re
 
 import msgspec
 
+from tocsin import _scripts
 from tocsin_node.core.model import Run
 
 Features = tuple[str, ...]
@@ -23,6 +24,7 @@ FAN_OUT = "fan-out"
 HTTP_SERVICES = "http-services"
 HTTP_SERVICES_2 = "http-services-2"
 HTTP_HANDLER = "http"
+SCRIPTS = "scripts"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
@@ -60,7 +62,12 @@ def of_child(run: Run) -> Features:
 
 def of_payload(handler: str, payload: bytes) -> Features:
     """The worker features that a built-in handler's payload requires."""
-    return _of_http(payload) if handler == HTTP_HANDLER else ()
+    return BY_HANDLER[handler](payload) if handler in BY_HANDLER else ()
+
+
+@functools.lru_cache(maxsize=16)
+def _of_shell(payload: bytes) -> Features:
+    return (SCRIPTS,) if _scripts.newer_key(payload) else ()
 
 
 @functools.lru_cache(maxsize=16)  # A job's waiting runs share a payload, which can be large.
@@ -89,9 +96,12 @@ def _needs_services_2(options: _HttpOptions) -> bool:
     )
 
 
+BY_HANDLER = {HTTP_HANDLER: _of_http, _scripts.HANDLER: _of_shell}
+
+
 def required_by(run: Run, payload: bytes) -> Features:
     """The worker features that a run requires. Keep this fast: it runs for every waiting run."""
     required: Features = ("params",) if run.template.params else ()
-    if run.template.handler == HTTP_HANDLER:
-        required += _of_http(payload)
+    if run.template.handler in BY_HANDLER:
+        required += of_payload(run.template.handler, payload)
     return required if run.origin.child is None else required + of_child(run)

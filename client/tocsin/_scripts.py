@@ -1,0 +1,114 @@
+"""How a shell job's text chooses the program that runs it. Clients, nodes and workers share this.
+
+A payload's `#!` line counts only with `"shebang": true`. A client adds that key when it stores a
+job without `shell`, so a job that an earlier release stored keeps its meaning.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+HANDLER = "shell"
+DEFAULT_SHELL = "/bin/sh"
+SCHEMA = 9  # from which every leader keeps these runs from older workers
+LINE_CHARS_MAX = 4096  # of a `#!` line, and of `shell`
+
+BLANKS = "\ufeff \t\r\n"  # ignored before a `#!` line
+_LINE = re.compile(rf"#![ \t]*([/\w][^\n]{{0,{LINE_CHARS_MAX}}})")
+_SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
+_ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
+_SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
+# Saves decoding most payloads.
+_MAY_BE_NEWER = re.compile(rb'"shebang"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[67]')
+_EXAMINED_CHARS_MAX = 16 * 1024
+
+
+def interpreter(command: str) -> list[str]:
+    """The program and options on a command's `#!` line; empty if it names none but /bin/sh."""
+    if (line := _LINE.match(command.lstrip(BLANKS))) is None:
+        return []
+    words = line[1].split()
+    if _name(words[0]) == "env" and words[1:] and words[1].startswith("-S"):
+        return line[1].strip().split(maxsplit=1)  # `env -S` has its own rules for quotes
+    return [] if words == [DEFAULT_SHELL] else words
+
+
+def has_options(shell: str) -> bool:
+    """Whether `shell` is a program with arguments, rather than a path that may contain spaces."""
+    rest = shell.split()[1:]
+    return bool(rest) and ("/" not in rest[-1] or any(word[0] in "-+/" for word in rest))
+
+
+def program(words: list[str]) -> str:
+    """The program that some words start, which may follow `env` and its arguments."""
+    words = " ".join(words).split()
+    rest = words[1:] if _name(words[0]) == "env" else ()
+    return next((word for word in rest if word[0] != "-" and "=" not in word), words[0])
+
+
+def read(payload: bytes) -> dict[str, Any] | None:
+    """A payload's members, with `command` and any `shell` as text. None if it is anything else."""
+    try:
+        found = json.loads(payload)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(found, dict) or not isinstance(found.get("command"), str):
+        return None
+    shell = found.get("shell", DEFAULT_SHELL)
+    return found if isinstance(shell, str) and shell.strip() else None
+
+
+def newer_key(payload: bytes) -> str:
+    """What a payload has that a worker before 0.6.0 cannot run, if anything."""
+    members = read(payload) if _MAY_BE_NEWER.search(payload) else None
+    if members is None:
+        return ""
+    if "shebang" in members:
+        return "shebang"
+    return "shell with options" if has_options(members.get("shell", "")) else ""
+
+
+def encode(members: dict[str, Any]) -> bytes:
+    """Equal members give equal bytes."""
+    return json.dumps(members, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+def ignores_line(members: dict[str, Any]) -> bool:
+    """Whether a `#!` line names a program or an option that the command does not run with."""
+    if members.get("shebang") or not (wanted := interpreter(members["command"])):
+        return False
+    used = _words(members)
+    return _name(program(wanted)) != _name(program(used)) or not _flags(wanted) <= _flags(used)
+
+
+def continues_after_errors(members: dict[str, Any]) -> bool:
+    """Whether a shell gets several lines, and nothing tells it to stop at one that fails."""
+    words, text = _words(members), members["command"][:_EXAMINED_CHARS_MAX]
+    if not _SHELLS.fullmatch(_name(program(words))):
+        return False
+    if any(map(_ERREXIT.search, (*words, *_SET.findall(text)))) or "set +e" in text:
+        return False
+    lines = [line for line in map(str.strip, text.split("\n")) if line and line[0] != "#"]
+    for line in lines[:-1]:
+        if "<<" in line:
+            break  # the following lines are text
+        if not line.endswith(("\\", "&&", "|")):
+            return True
+    return False
+
+
+def _words(members: dict[str, Any]) -> list[str]:
+    named = interpreter(members["command"]) if members.get("shebang") else []
+    return named or members.get("shell", DEFAULT_SHELL)[:LINE_CHARS_MAX].split() or [DEFAULT_SHELL]
+
+
+def _flags(words: list[str]) -> set[str]:
+    """The arguments after the program, with `-eu` as `e` and `u`."""
+    rest = " ".join(words).partition(program(words))[2].split()
+    return {flag for word in rest for flag in (word[1:] if word[0] == "-" else [word])}
+
+
+def _name(path: str) -> str:
+    return path.rpartition("/")[2]
