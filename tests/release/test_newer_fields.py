@@ -54,6 +54,9 @@ EXEMPT = {
     """,
     "without it, a sign-in gets only the roles of its ID token": "SignInRequest.access_token",
     "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",
+    "a prune works on an older cluster, and its plan counts the runs that it erases": """
+        DeleteJobRequest.keep_archived_runs
+    """,
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
         RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline

@@ -2067,6 +2067,7 @@ class DeleteJobRequest(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     CANCEL_ACTIVE_RUNS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    KEEP_ARCHIVED_RUNS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     etag: _builtins.int
@@ -2077,6 +2078,11 @@ class DeleteJobRequest(_message.Message):
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
     """
+    keep_archived_runs: _builtins.bool
+    """Keep the job's archived runs readable until they expire. A later call without this field erases
+    them, although the job no longer exists. A cluster below command schema 9 ignores the field
+    and erases them; CountLosses shows which applies.
+    """
     def __init__(
         self,
         *,
@@ -2084,10 +2090,11 @@ class DeleteJobRequest(_message.Message):
         etag: _builtins.int = ...,
         cancel_active_runs: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        keep_archived_runs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel_active_runs", b"cancel_active_runs", "etag", b"etag", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel_active_runs", b"cancel_active_runs", "etag", b"etag", "keep_archived_runs", b"keep_archived_runs", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
