@@ -153,3 +153,50 @@ def test_rules_about_scheduled_runs_read_no_pending_timer(m, monkeypatch):
         assert list(m.state.ordinary_runs(job)) == [scheduled]
         assert not backfill.unfinished(m.state, job)
         assert not [*needs.waiting_runs(m.state, job), *reruns.unfinished(m.state, 1, job)]
+
+
+def restore_cluster(m, after_ms=60_000):
+    m.now_ms += after_ms
+    m.done(c.BeginIncarnation(incarnation="b" * 32, before=m.state.incarnation, restored=True))
+    m.now_ms += 1
+
+
+@pytest.mark.parametrize("delay_ms", [1_000, DAY_MS])
+def test_a_trigger_after_a_restore_ends_the_restored_timer_and_gets_its_own_run(m, delay_ms):
+    m.create("default/next", every_s=0, after=(After(NAME, Condition.ANY),))
+    m.limits(pending_runs=1)
+    old = m.done(timer(m, b"old", delay_ms=delay_ms))
+    restore_cluster(m)
+    new = m.done(timer(m, b"new", delay_ms=1_000))
+    assert new.name != old.name
+    found = [(run.payload, run.state, run.origin.is_superseded) for run in m.runs()]
+    assert found == [(b"old", RunState.CANCELLED, True), (b"new", RunState.PENDING, False)]
+    assert m.runs("default/next") == []
+    assert m.done(timer(m, b"newer")).name == new.name
+
+
+def test_keep_existing_does_not_rely_on_a_timer_that_the_lost_cluster_may_have_run(m):
+    m.done(timer(m, b"due", delay_ms=1_000))
+    later = m.done(timer(m, b"later", key="later", delay_ms=DAY_MS))
+    restore_cluster(m)
+    m.done(timer(m, b"new", keep_existing=True))
+    assert m.done(timer(m, b"new", key="later", keep_existing=True)) == later
+    found = [run.payload for run in m.runs() if run.state is RunState.PENDING]
+    assert found == [b"due", b"later", b"new"]
+
+
+def test_cancelling_a_key_keeps_a_retry_by_filter_from_its_run(m):
+    failed = m.done(timer(m)).name
+    m.fail(failed, m.grant(failed), retryable=False)
+    waiting = m.done(timer(m, key="waiting", delay_ms=DAY_MS)).name
+    other = m.done(timer(m, key="other", delay_ms=DAY_MS)).name
+    m.apply(cancel(m), replace(cancel(m), key="waiting"), c.CancelRuns(m.request(), (other,), ""))
+    sweep = c.SweepRuns(m.request(), True, (failed, waiting, other), "", last=True)
+    assert m.done(sweep).changed_count == 1
+    assert [run.name for run in m.runs() if run.state is RunState.PENDING] == [other]
+    assert m.done(c.RetryRuns(m.request(), (failed,))) == (None,)
+    assert (
+        m.done(replace(sweep, request=m.request(), include_cancelled_keys=True)).changed_count == 1
+    )
+    assert {run.state for run in m.runs()} == {RunState.PENDING}
+    assert m.done(timer(m)).name != failed

@@ -245,6 +245,14 @@ class Dropped(Record, frozen=True):
     index: int  # log index of the entry that dropped it
 
 
+class UsedKeys(Record, frozen=True):
+    """The keys that a job has used although no stored run shows it; see store/used_keys.py."""
+
+    job: str
+    digests: bytes = b""
+    is_complete: bool = True  # False once a key did not fit
+
+
 class Schedule(Record, frozen=True):
     """One schedule of a job. The `schedule` package evaluates it."""
 
@@ -652,6 +660,9 @@ class KeyState(enum.IntEnum):
     NEWEST = 0
     RETRIED = 1  # it is the newest, but it has ended before, so it cannot be replaced
     SUPERSEDED = 2  # a later trigger created another run, which may have been evicted since
+    # These two need schema 9.
+    REPLACED = 3  # superseded, and cancelled by that trigger because it is from before a restore
+    CANCELLED = 4  # it is the newest, and its key was cancelled
 
 
 class Origin(Record, frozen=True):
@@ -683,6 +694,11 @@ class Origin(Record, frozen=True):
     digest: Annotated[bytes, Since(8)] = b""
     key: Annotated[str, Since(8)] = ""  # the application's key for a triggered run; not for a child
     key_state: Annotated[KeyState, Since(8)] = KeyState.NEWEST
+    # The log index at which a later request last set the run again, or 0; and whether that request
+    # was a trigger for now.
+    set_index: Annotated[int, Since(9)] = 0
+    is_for_now: Annotated[bool, Since(9)] = False
+    is_restored: Annotated[bool, Since(9)] = False  # `restore-jobs` brought this timer back
 
     @property
     def input_bytes(self) -> int:
@@ -700,12 +716,18 @@ class Origin(Record, frozen=True):
 
     @property
     def is_superseded(self) -> bool:
-        return self.key_state is KeyState.SUPERSEDED
+        return self.key_state in (KeyState.SUPERSEDED, KeyState.REPLACED)
+
+    def is_obsolete(self, ignore_cancellation: bool) -> bool:
+        """Whether a retry by filter skips the run, because of a later request for its key."""
+        is_cancelled = self.key_state is KeyState.CANCELLED and not ignore_cancellation
+        return is_cancelled or self.is_superseded
 
     @property
     def is_deferred(self) -> bool:
         """Whether the run was triggered for a later time."""
-        return self.due_time_ms > self.create_time_ms and self.cause is Cause.TRIGGER
+        is_later = self.due_time_ms > self.create_time_ms and not self.is_for_now
+        return is_later and self.cause is Cause.TRIGGER
 
 
 class RunProgress(Record, frozen=True):

@@ -160,3 +160,10 @@ RESTORED_JOBS = 8
 CEILING_FOR_EACH_JOB = 8
 
 # Release 0.6.0
+
+# A trigger could replace a timer from before a restore, and so took its idempotency key.
+REPLACES_RESTORED_TIMERS = 9
+# A hold ignored a timer that was set during it, and held a trigger for now that replaced a timer.
+HOLDS_TIMERS = 9
+# Cancelling a key left no mark, and neither did evicting its run.
+MARKS_KEYS = 9

@@ -16,6 +16,8 @@ class CancelRuns(Command, frozen=True, tag=9):
     request: RequestKey
     names: tuple[str, ...]
     reason: str
+    # Sent by `resume --skip`. A timer that has been set again since the leader chose it is spared.
+    is_skip: Annotated[bool, Since(9)] = False
 
 
 class Grant(Command, frozen=True, tag=10):
@@ -172,6 +174,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     last: bool
     current_definition: Annotated[bool, Since(5)] = False
     ignore_needs: Annotated[bool, Since(6)] = False
+    include_cancelled_keys: Annotated[bool, Since(9)] = False
 
 
 class LeaseUsed(Command, frozen=True, tag=22):

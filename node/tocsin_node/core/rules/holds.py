@@ -1,6 +1,6 @@
 """Holds: pauses that also keep a job's waiting runs from starting.
 
-A run triggered during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
+A trigger for now during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
 "active" runs are those that are leased or waiting for a retry.
 
 `state.pauses` has a record for each paused job, except for a plain pause from before schema 8.
@@ -20,6 +20,7 @@ from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     Cause,
     Job,
+    Origin,
     Overlap,
     Pause,
     PauseCause,
@@ -52,14 +53,34 @@ def is_holding(state: State, job: str) -> bool:
 def is_held(state: State, run: Run) -> bool:
     """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
 
-    A run that was triggered during the hold is exempt.
+    A run that was triggered for now during the hold is exempt. A timer is not.
     """
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
         return False
-    if run.origin.child is not None:
-        run = state.runs[run.origin.child.parent]
-    return run.origin.cause is not Cause.TRIGGER or run.origin.create_index < pause.hold_index
+    origin = _origin(state, run)
+    if origin.cause is not Cause.TRIGGER or not _is_set_during(origin, pause):
+        return True
+    is_for_now = origin.is_for_now if origin.set_index else not origin.is_deferred
+    return not is_for_now and state.schema >= schemas.HOLDS_TIMERS
+
+
+def outlasts_skip(state: State, run: Run, now_ms: int) -> bool:
+    """Whether `resume --skip` releases a waiting run of a held job instead of cancelling it."""
+    origin = _origin(state, run)
+    return origin.cause is Cause.TRIGGER and (
+        (origin.is_deferred and origin.due_time_ms > now_ms)
+        or origin.is_restored
+        or _is_set_during(origin, pause_of(state, run.job))
+    )
+
+
+def _origin(state: State, run: Run) -> Origin:
+    return run.origin if run.origin.child is None else state.runs[run.origin.child.parent].origin
+
+
+def _is_set_during(origin: Origin, pause: Pause) -> bool:
+    return (origin.set_index or origin.create_index) >= pause.hold_index
 
 
 def held_runs(state: State, job: str, most: int = 2_000) -> Iterator[Run]:

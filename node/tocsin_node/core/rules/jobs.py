@@ -403,12 +403,12 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         # The request id is forgotten, but its run exists. The service rejects the request if it is
         # not a repeat; see `created_by`.
         return Applied(state.runs[name], repeated=True)
-    old = keyed.replaceable(state, job.name, command.key) if command.key else None
+    old = keyed.replaceable(state, command) if command.key else None
+    origin, stage = _beginning(state, command)
     if old is not None and command.keep_existing:
         checks.remember(state, command.request, old.name)
-        return Applied(old)
-    origin, stage = _beginning(state, command)
-    if old is not None:
+        return Applied(keyed.keep(state, old, is_for_now=not origin.is_deferred))
+    if old is not None and keyed.takes_input(state, old):
         run = keyed.replace_run(state, job, old, origin)
     else:
         if name in state.runs:
@@ -417,6 +417,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
             keyed.supersede(state, job.name, command.key)
         run = new_run(job, name, origin, stage)
         put_run(state, run)
+        if old is not None:
+            keyed.end_replaced(state, old.name)
     if job.template.finish_within_ms:
         overdue.watch(state, run)
     checks.remember(state, command.request, run.name)
@@ -477,8 +479,9 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     size = len(command.payload or b"") + len(command.params)
     if command.only:
         size += sum(map(len, command.only))
-    if command.key and (old := keyed.replaceable(state, job.name, command.key)) is not None:
-        added_bytes = 0 if command.keep_existing else size - old.origin.input_bytes
+    if command.key and (old := keyed.replaceable(state, command)) is not None:
+        freed_bytes = old.origin.input_bytes if keyed.takes_input(state, old) else 0
+        added_bytes = 0 if command.keep_existing else size - freed_bytes
         return capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)
     refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
     if refused is None and size:

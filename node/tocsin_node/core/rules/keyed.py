@@ -3,6 +3,9 @@
 A key's newest run is "replaceable" if it was never granted and never ended. A trigger creates a run
 only if there is no such run, so a key has at most one. The run that was the newest is then marked
 as superseded. The mark is stored in that run, because a failed run can outlive its successor.
+
+A lost cluster may have used the idempotency key of any run from before a restore. Such a run
+therefore never gets a new input: a replacement cancels it, and creates another.
 """
 
 from __future__ import annotations
@@ -11,15 +14,26 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core.command import CancelKey
-from tocsin_node.core.model import Job, KeyState, Origin, Run, RunProgress, RunState, new_run
+from tocsin_node.core import schemas
+from tocsin_node.core.command import CancelKey, TriggerJob
+from tocsin_node.core.model import (
+    Job,
+    KeyState,
+    Origin,
+    Run,
+    RunProgress,
+    RunState,
+    changed,
+    new_run,
+)
 from tocsin_node.core.result import Applied, Rejected, Result
-from tocsin_node.core.rules import checks, runs, splitting
+from tocsin_node.core.rules import checks, holds, restores, runs, splitting
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, release_version
 from tocsin_node.core.store.state import State
 
 CANCELLED_MAX = 100  # runs that one command cancels
 _DONE, _OPEN = "cancelled", "cancelling"
+REPLACED = "replaced by a trigger after the restore"
 
 
 class Cancelled(NamedTuple):
@@ -35,15 +49,38 @@ def newest(state: State, job: str, key: str) -> Run | None:
     return state.runs[name] if name else None
 
 
-def replaceable(state: State, job: str, key: str) -> Run | None:
-    run = newest(state, job, key)
+def replaceable(state: State, command: TriggerJob) -> Run | None:
+    """The run that a trigger replaces, or keeps if it has `keep_existing`."""
+    run = newest(state, command.name, command.key)
     if run is None or run.stage.state is not RunState.PENDING or run.stage.last_token:
         return None
+    if command.keep_existing and _predates_restore(state, run.due_time_ms):
+        return None  # It may have run already, so it cannot do this trigger's work.
     return run if run.origin.key_state is KeyState.NEWEST else None
+
+
+def takes_input(state: State, run: Run) -> bool:
+    """Whether a replaceable run may be given another input under its name."""
+    return not _predates_restore(state, run.create_time_ms)
+
+
+def _predates_restore(state: State, time_ms: int) -> bool:
+    return state.schema >= schemas.REPLACES_RESTORED_TIMERS and time_ms <= restores.time_ms(state)
+
+
+def keep(state: State, run: Run, *, is_for_now: bool) -> Run:
+    """Notes that a trigger relies on a held run, which keeps its time and input."""
+    if state.schema >= schemas.HOLDS_TIMERS and holds.is_held(state, run):
+        starts = is_for_now and run.due_time_ms <= state.time_ms
+        origin = replace(run.origin, set_index=state.index, is_for_now=starts)
+        put_rescheduled(state, run := changed(replace(run, origin=origin), revision=state.index))
+    return run
 
 
 def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
     """Gives a replaceable run the time and input of `origin`, and the job's current definition."""
+    if state.schema >= schemas.HOLDS_TIMERS:
+        origin = replace(origin, set_index=state.index, is_for_now=not origin.is_deferred)
     origin = replace(
         origin,
         create_time_ms=old.create_time_ms,
@@ -60,9 +97,19 @@ def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
 def supersede(state: State, job: str, key: str) -> None:
     """Marks a key's newest run, if it has one. The caller must then store a new run of the key."""
     if (run := newest(state, job, key)) is not None:
-        run = replace(run, origin=replace(run.origin, key_state=KeyState.SUPERSEDED))
-        put_quietly(state, run)
-        state.keyed.put(run)
+        _mark(state, run, KeyState.SUPERSEDED)
+
+
+def end_replaced(state: State, name: str) -> None:
+    """Cancels a superseded run that cannot take its successor's input. No dependant starts."""
+    runs.cancel(state, _mark(state, state.runs[name], KeyState.REPLACED), REPLACED)
+
+
+def _mark(state: State, run: Run, key_state: KeyState) -> Run:
+    run = replace(run, origin=replace(run.origin, key_state=key_state))
+    put_quietly(state, run)
+    state.keyed.put(run)
+    return run
 
 
 def cancel_key(state: State, command: CancelKey) -> Result:
@@ -78,6 +125,8 @@ def cancel_key(state: State, command: CancelKey) -> Result:
             return Applied(Cancelled(total, is_done=True), repeated=True)
     elif state.job(job) is None:
         return checks.no_job(job)
+    if known is None and state.schema >= schemas.MARKS_KEYS:
+        _mark_cancelled(state, job, command.key)
     older = sorted(state.keyed.unfinished.get((job, command.key), ()))
     left = [
         run.name
@@ -97,3 +146,8 @@ def cancel_key(state: State, command: CancelKey) -> Result:
     else:
         state.requests[state.requests.id_of(request)] = replace(known, subject=subject)
     return Applied(result)
+
+
+def _mark_cancelled(state: State, job: str, key: str) -> None:
+    if (run := newest(state, job, key)) is not None:
+        _mark(state, run, KeyState.CANCELLED)

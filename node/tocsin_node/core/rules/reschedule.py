@@ -29,7 +29,10 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
         if run.state is RunState.RETRY_WAIT:
             put_run(state, run)  # Its due time and deadline stay.
         else:
-            run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
+            origin = replace(run.origin, due_time_ms=due_ms)
+            if state.schema >= schemas.HOLDS_TIMERS:
+                origin = replace(origin, set_index=state.index, is_for_now=False)
+            run = replace(run, origin=origin)
             put_rescheduled(state, run)
             if run.template.finish_within_ms:
                 overdue.watch(state, run)

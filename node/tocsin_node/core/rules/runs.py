@@ -90,6 +90,7 @@ _ALLOW = Overlap.ALLOW
 _BACKFILL = Cause.BACKFILL
 _FAILED = RunState.FAILED
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time
+_RETRIED_KEY_STATES = {KeyState.NEWEST: KeyState.RETRIED, KeyState.REPLACED: KeyState.SUPERSEDED}
 CHECKPOINT_BYTES_MAX = 16 * 1024
 # The most runs of a deleted job that one command removes. The leader proposes further commands
 # until none is left.
@@ -410,7 +411,9 @@ def cancel_runs(state: State, command: CancelRuns) -> Result:
     for name in command.names:
         refused = cannot_cancel(state, name)
         refusals.append(refused)
-        if refused is None:
+        if refused is None and not (
+            command.is_skip and holds.outlasts_skip(state, state.runs[name], state.time_ms)
+        ):
             cancel(state, state.runs[name], command.reason or "cancelled by request")
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
@@ -486,7 +489,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif run.origin.is_superseded or (
+        elif run.origin.is_obsolete(command.include_cancelled_keys) or (
             command.current_definition and cannot_change_definition(state, run)
         ):
             continue
@@ -611,8 +614,9 @@ def _retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
 
 def requeue(state: State, run: Run, *, current_definition: bool) -> None:
     """Stores a run as PENDING, with all its attempts available."""
-    if run.origin.key and checks.ended(run) and not run.origin.is_superseded:
-        run = replace(run, origin=replace(run.origin, key_state=KeyState.RETRIED))
+    if run.origin.key and checks.ended(run):
+        key_state = _RETRIED_KEY_STATES.get(run.origin.key_state, run.origin.key_state)
+        run = replace(run, origin=replace(run.origin, key_state=key_state))
     job, again = state.jobs[run.job], anew(state, run)
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
@@ -719,7 +723,9 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         first_run_ended(state, run)
     if run.stage.state is _FAILED and run.job in state.dismissed:
         unrepaired.run_failed(state, run)
-    if state.dependants and not (run.origin.only or run.stage.is_handled):
+    if state.dependants and not (
+        run.origin.only or run.stage.is_handled or run.origin.key_state is KeyState.REPLACED
+    ):
         dependants.start(state, run)
     if state.subscriptions and counts:
         notifications.run_ended(state, run, streak)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
+from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
 from tocsin_node.core.rules import holds, restores, splitting
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
@@ -104,7 +105,8 @@ async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: 
         left = names[start : start + CANCELLED_AT_ONCE]
         while left := [name for name in left if _is_dropped(replica, name)]:
             part = splitting.cancellable(replica.state, left)
-            await replica.execute(CancelRuns(key, part, SKIPPED), timeout=timeout)
+            command = for_schema(CancelRuns(key, part, SKIPPED, is_skip=True), replica.state.schema)
+            await replica.execute(command, timeout=timeout)
             del left[: len(part)]
         await time_slice.pause_if_expired()
 
@@ -115,7 +117,7 @@ def _is_dropped(replica: Replica, name: str) -> bool:
         return False
     if (run := state.runs[name]).cancel_requested or not holds.has_waiting_work(state, run):
         return False
-    return holds.is_held(state, run) and not _is_for_later(run, replica.clock.now_ms())
+    return holds.is_held(state, run) and not holds.outlasts_skip(state, run, replica.clock.now_ms())
 
 
 def _is_for_later(run: Run, now_ms: int) -> bool:
