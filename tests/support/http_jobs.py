@@ -19,6 +19,14 @@ LOCAL = AddressPolicy(networks=(ipaddress.ip_network("127.0.0.0/8"),))
 RUN = "a/ping/20270101T000000Z"
 
 
+@pytest.fixture
+def run_log(monkeypatch) -> list[str]:
+    """What single attempts write to their run's log."""
+    lines = []
+    monkeypatch.setattr("tocsin.context.Control.log", lambda _, line: lines.append(line.decode()))
+    return lines
+
+
 def call(
     payload: dict[str, Any],
     *,

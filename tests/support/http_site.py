@@ -42,6 +42,7 @@ class Site:
                     answer(self)
 
             do_GET = do_POST = do_PUT = do_HEAD = do_DELETE = do_CONNECT = handle_one  # noqa: N815
+            do_PATCH = handle_one  # noqa: N815
 
             def log_message(self, *args: object) -> None: ...
 

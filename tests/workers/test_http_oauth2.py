@@ -1,5 +1,6 @@
 """OAuth2 client credentials. tests/browser/test_client_credentials.py uses a real provider."""
 
+import base64
 import contextlib
 import json
 import threading
@@ -15,9 +16,10 @@ from tocsin.testing import run_handler
 from tocsin.worker._secrets import Secrets
 from tocsin.workers import _http_oauth2
 from tocsin.workers.http import AddressPolicy, run_http
-from tocsin.workers.http_payload import HttpPayload
+from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
 SECRET = "client/secret+value"
+HINT = "check the credentials, or try auth=post or auth=basic-raw"
 
 
 class Provider(Site):
@@ -36,12 +38,14 @@ class Provider(Site):
         reply(200, json.dumps(fields).encode())(request)
 
     def attempt(self, url, *, team="red", secret=SECRET, policy=LOCAL, keys=None, **settings):
+        checkpoint = settings.pop("checkpoint", b"")
         oauth2 = {"token_url": self.url, "client_id": "jobs", "secret_name": "key", **settings}
         payload = HttpPayload(url=url, oauth2=oauth2, **keys or {})
         options = {"policy": policy, "secrets": Secrets(values={"key": secret})}
         return run_handler(
             lambda ctx: run_http(ctx, payload, tokens=self.tokens, **options),
             run=f"{team}/job/manual-1",
+            checkpoint=checkpoint,
         )
 
     def failure(self, url, **options):
@@ -96,12 +100,15 @@ def test_the_least_recently_used_token_is_forgotten(provider, site, monkeypatch)
     assert tokens(site) == [1, 2, 1, 3, 1, 4]
 
 
-def test_a_401_repeats_only_the_refused_request_and_only_once(provider, site):
+def test_a_401_repeats_only_the_refused_request_and_only_once(provider, site, run_log):
     site.answers = {"/": reply(303, Location="/result"), "/result": reply(401)}
     failed = provider.failure(site.url, keys={"method": "POST", "redirects_max": 1})
     assert failed.kind == "http-401"
     assert [path for _, path, *_ in site.requests] == ["/", "/result", "/result"]
     assert tokens(site) == [1, 1, 2]
+    assert (
+        run_log[1] == f"GET {site.url}/result: sending it again, because a cached token got a 401\n"
+    )
 
 
 def test_a_burst_shares_one_token_request(provider, site):
@@ -140,16 +147,21 @@ def test_tokens_and_the_secret_are_masked(provider, site):
 @pytest.mark.parametrize(
     ("status", "body", "problem"),
     [
-        (401, {"error": "invalid_client", "error_description": SECRET}, "invalid_client: ***"),
+        (
+            401,
+            {"error": "invalid_client", "error_description": SECRET},
+            f"invalid_client: ***; {HINT}",
+        ),
+        (400, {"error": "invalid_scope"}, "invalid_scope"),
         (200, {"token": "issued/1"}, "no valid access_token"),
         (200, {"access_token": "two\r\nlines"}, "no valid access_token"),
         (200, {"access_token": "issued/1", "token_type": "DPoP"}, "the token_type is not Bearer"),
         (307, [], "a redirect to {site}, which is not followed; check token_url"),
-        (401, {"detail": f"bad {SECRET}", "token": "issued/1"}, "bad ***"),
-        (403, {"message": "Forbidden"}, "Forbidden"),
+        (401, {"detail": f"bad {SECRET}", "token": "issued/1"}, f"bad ***; {HINT}"),
+        (403, {"message": "Forbidden"}, f"Forbidden; {HINT}"),
         (200, {"message": "issued/1"}, "no valid access_token"),
         (404, {}, "no valid access_token"),
-        (422, {"detail": [{"input": SECRET}]}, "check the credentials, or try auth=post"),
+        (422, {"detail": [{"input": SECRET}]}, HINT),
     ],
 )
 def test_without_a_token_nothing_is_sent(provider, site, status, body, problem):
@@ -180,5 +192,60 @@ def test_a_token_goes_neither_to_another_origin_nor_where_that_points(provider, 
 def test_polls_renew_the_token_and_no_checkpoint_holds_one(provider, site):
     provider.fields = {"expires_in": 0}
     site.answers = {"/": reply(202, Location="/status?access_token=issued%2F1")}
-    done = provider.attempt(site.url, keys={"poll_until": 200, "poll_interval_s": 0.1})
-    assert (tokens(site), done.checkpoints) == ([1, 2], [])
+    keys = {"poll_until": 200, "poll_interval_s": 0.1}
+    (checkpoint,) = provider.attempt(site.url, keys=keys).checkpoints
+    assert (tokens(site), b"issued" in checkpoint) == ([1, 2], False)
+    provider.attempt(site.url, keys=keys, checkpoint=checkpoint)
+    assert [path for _, path, *_ in site.requests[2:]] == ["/status?access_token=issued%2F3"]
+
+
+def test_a_token_of_another_name_is_sent_as_a_bearer_token(provider, site):
+    provider.fields = {"token_type": "BearerToken"}
+    provider.attempt(site.url)
+    assert tokens(site) == [1]
+
+
+def test_a_token_request_can_have_further_fields_and_a_secret_in_its_url(provider, site):
+    form = {"form.account_id": "a&b", "form.grant_type": "account_credentials"}
+    provider.attempt(site.url, token_url=provider.url + "/{{secret.key}}", resource="api", **form)
+    ((_, path, _, body),) = provider.requests
+    assert path == "/client%2Fsecret%2Bvalue"
+    assert dict(parse_qsl(body.decode())) == {
+        "grant_type": "account_credentials",
+        "resource": "api",
+        "account_id": "a&b",
+    }
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"form.client_secret": "a"},
+        {"form.": "a"},
+        {"form.a": "{{secret.key}}"},
+        {"form.scope": "a", "scope": "b"},
+        {f"form.a{n}": "a" for n in range(17)},
+    ],
+)
+def test_invalid_form_fields(more):
+    oauth2 = {"token_url": "https://example.com", "client_id": "a", "secret_name": "b"}
+    with pytest.raises(HttpPayloadError, match="form"):
+        HttpPayload(url="https://example.com", oauth2=oauth2 | more)
+
+
+@pytest.mark.parametrize("auth", ["post", "basic-raw"])
+def test_the_advised_way_to_send_the_credentials_works(provider, site, auth):
+    def issue_or_refuse(request):
+        *_, headers, body = provider.requests[-1]
+        basic = base64.b64decode(headers.get("Authorization", "").removeprefix("Basic "))
+        given = {
+            "basic-raw": basic.decode().removeprefix("jobs:"),
+            "post": dict(parse_qsl(body.decode())).get("client_secret"),
+        }
+        refuse = reply(401, b'{"error": "invalid_client"}')
+        (provider.issue if given[auth] == SECRET else refuse)(request)
+
+    provider.default = issue_or_refuse
+    assert f"auth={auth}" in str(provider.failure(site.url))
+    provider.attempt(site.url, auth=auth)
+    assert tokens(site) == [2]

@@ -214,7 +214,7 @@ def test_a_timeout_shows_the_condition_and_the_last_response(site, monkeypatch):
     with pytest.raises(TimedOut) as caught:
         call(payload, secrets=Secrets(values={"key": "hidden"}))
     assert str(caught.value).splitlines() == [
-        f"the attempt timed out: GET {site.url}/status returned 200 OK, "
+        f"the attempt timed out: GET {site.url} returned 200 OK, "
         "which does not meet poll_until status=done",
         '{"state": "done", "key": "***"}',
     ]

@@ -40,11 +40,13 @@ def test_a_child_fills_in_its_part_and_host(site):
     assert site.requests[0][1] == "/web1/0/1?h=web1"
 
 
-def test_a_redirect_that_is_not_followed_names_its_target(site):
+def test_a_redirect_that_is_not_followed_names_its_target(site, run_log):
     site.answers["/"] = reply(302, Location="/new")
     message = str(failure({"url": site.url}))
-    assert f"{site.url}/new" in message
+    assert f"a redirect to {site.url};" in message
+    assert f"a redirect to {site.url}/new;" in run_log[0]
     assert "redirects_max" in message
+    assert call({"url": site.url, "redirects_max": 1})["status"] == 200
 
 
 def test_interim_responses_are_skipped(site):

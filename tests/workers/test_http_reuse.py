@@ -59,7 +59,13 @@ async def test_a_post_neither_takes_nor_leaves_a_connection(get):
     assert await get("red/a") == first
 
 
-async def test_a_request_is_resent_if_a_reused_connection_closes_before_its_response(get, site):
+async def test_a_request_is_resent_if_a_reused_connection_closes_before_its_response(
+    get, site, monkeypatch
+):
+    lines = []
+    monkeypatch.setattr(
+        "tocsin.worker._attempt.Attempt.log", lambda _, line: lines.append(line.decode())
+    )
     first = await get("red/a")
 
     def close_if_reused(request):
@@ -72,6 +78,7 @@ async def test_a_request_is_resent_if_a_reused_connection_closes_before_its_resp
     second = await get("red/b")
     assert site.ports == [first, first, second]
     assert site.requests[1] == site.requests[2]
+    assert lines == [f"GET {site.url}/: sending it again, because a reused connection closed\n"]
 
 
 async def test_only_one_namespace_shares_a_connection_and_never_at_the_last_attempt(get):

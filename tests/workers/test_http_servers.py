@@ -92,7 +92,7 @@ def job(name, port):
 
 
 @pytest.mark.parametrize("server", [uvicorn, gunicorn, threaded_gunicorn, nginx])
-async def test_each_healthy_run_executes_once_in_one_attempt(server, tmp_path):
+async def test_a_post_executes_once_or_its_attempt_fails(server, tmp_path):
     (port,) = free_ports(1)
     command, started, processes = server(tmp_path, port)
     runs = []
@@ -135,7 +135,11 @@ async def test_each_healthy_run_executes_once_in_one_attempt(server, tmp_path):
                 for _ in range(CALLERS):
                     tasks.create_task(call())
         errors = Counter(each.error.message for run in runs for each in run.attempts if each.error)
-        outcomes = Counter((run.state, run.attempt_count) for run in runs)
-        assert outcomes == {(RunState.SUCCEEDED, 1): len(runs)}, errors
-        await until(lambda: len(executions()) >= len(runs))  # nginx logs after it responds
-    assert sorted(executions()) == sorted(run.name for run in runs)
+        # A reload can reset the requests in flight. Only the job's retry policy may repeat them.
+        lost = [run for run in runs if run.state is not RunState.SUCCEEDED]
+        assert len(lost) <= RELOADS * CALLERS, errors
+        assert {run.attempts[0].error.kind for run in lost} <= {"bad-response", "connect-failed"}
+        assert {run.attempt_count for run in runs} == {1}
+        succeeded = {run.name for run in runs} - {run.name for run in lost}
+        await until(lambda: succeeded <= set(executions()))  # nginx logs after it responds
+    assert set(Counter(executions()).values()) == {1}

@@ -98,6 +98,9 @@ class UpdateKeys(JobFields, total=False):
     poll_fail: str | None
     poll_interval: Duration
     poll_url_json: str | None
+    poll_url_header: str | None
+    poll_url: str | None
+    trusted_origins: Sequence[str] | None
     exclude: Sequence[str] | None
     overlap: str | None
     misfire: str | None

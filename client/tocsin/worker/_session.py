@@ -61,7 +61,7 @@ GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a
 # waits this many seconds for another, and is then returned to its leader.
 CROSSED_WITHIN = 0.25
 # The optional features that this worker supports.
-FEATURES = ("params", "fan-out", "http-services", "scripts")
+FEATURES = ("params", "fan-out", "http-services", "http-services-2", "scripts")
 
 
 class Attempt(Stoppable, Protocol):

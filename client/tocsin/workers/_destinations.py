@@ -98,6 +98,7 @@ class Destinations:
         ):
             problem = "has no valid mail server"
         else:
+            sender[0].retry = 0  # Only a new attempt repeats a message, whatever the URL asks for.
             return sender
         raise AttemptFailed(
             f"destination {name!r} {problem}; percent-encode any of @ / ? # : % in a user name "

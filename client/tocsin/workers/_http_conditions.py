@@ -22,14 +22,18 @@ class AmbiguousValueError(ValueError):
 
 @dataclass(frozen=True)
 class Condition:
-    """Holds if the value at `path` is one of `values`."""
+    """Holds if the value at `path` is one of `values`, or else as `is_present` requires."""
 
     path: Path
     values: tuple[object, ...]
+    is_present: bool | None = None
 
     @classmethod
     def parse(cls, text: str) -> Condition:
         """Raises ValueError."""
+        subject, _, test = text.strip().rpartition(" is ")
+        if "=" not in text and test in ("present", "absent"):
+            return cls(parse_path(subject.strip()), (), is_present=test == "present")
         path, _, wanted = (part.strip() for part in text.partition("="))
         if path.endswith(("!", "<", ">", "~")) or wanted.startswith("="):
             raise ValueError("the only operator is =")
@@ -40,6 +44,8 @@ class Condition:
 
     def holds(self, document: object) -> bool:
         found = value_at(document, self.path)
+        if self.is_present is not None:
+            return document is not MISSING and (found not in (MISSING, None)) == self.is_present
         # In Python, True equals 1.
         return any(
             composed(found) == composed(value)

@@ -2,14 +2,17 @@
 
 The status URL is the run's checkpoint. A later attempt that has it only polls, and one that lacks
 it sends the request again. The checkpoint is removed once polling can no longer succeed, so that a
-manual retry starts over.
+manual retry starts over. It holds references in place of the job's secrets.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
+import re
 import threading
-from collections.abc import Callable
+import urllib.parse
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 from typing import NoReturn
@@ -24,22 +27,33 @@ from tocsin.workers._http_conditions import (
     parse_path,
     value_at,
 )
+from tocsin.workers._http_oauth2 import Authorizer
+from tocsin.workers._http_secrets import joined, split_at_secrets
 from tocsin.workers._http_sender import (
     BASE_HEADERS,
     STOP_MARGIN_S,
     Request,
     Sender,
     header_url,
-    origin_of,
     retry_after,
 )
 from tocsin.workers._http_transport import Response
-from tocsin.workers.http_payload import POLL_INTERVAL_S, POLL_INTERVAL_S_MAX, HttpPayload, quoted
+from tocsin.workers.http_payload import (
+    POLL_INTERVAL_S,
+    POLL_INTERVAL_S_MAX,
+    filled,
+    origin_of,
+    places_in,
+    quoted,
+)
 
 POLL_ERRORS_MAX = 5  # in a row, before the attempt fails
 MISMATCH = "response-mismatch"
 
 _URL_HEADERS = ("operation-location", "location", "content-location")
+# The URL in the added header returns 200 throughout, and reports the outcome only in `status`.
+_URL_HEADERS_FOR_STATUS = ("operation-location", "azure-asyncoperation", *_URL_HEADERS[1:])
+_AFTER_HOST = re.compile(r"\w+://[^/?]*.?(.*)")
 _GONE = ("http-404", "http-410")
 # With the idempotency key, a service could answer every poll with its first response.
 _NOT_FOR_POLLS = ("content-", "if-", "idempotency-key")
@@ -47,14 +61,20 @@ _NOT_FOR_POLLS = ("content-", "if-", "idempotency-key")
 Exchange = tuple[Request, Response]
 
 
-def complete(sender: Sender, send: Callable[[Request], Response], request: Request) -> Exchange:
-    """Returns the exchange that shows success. Raises AttemptFailed or ControlFlow."""
+def complete(
+    sender: Sender, authorizer: Authorizer | None, request: Request, values: Mapping[str, str]
+) -> Exchange:
+    """Returns the exchange that shows success. Raises AttemptFailed or ControlFlow.
+
+    Args:
+        values: for the placeholders of `poll_url`.
+    """
     if sender.payload.poll_until is not None:
-        return _Operation(sender, send, request).complete()
-    request, response = sender.follow(send, request)
+        return _Operation(sender, authorizer, request, values).complete()
+    request, response = sender.follow((authorizer or sender).send, request)
     if not sender.payload.is_expected(response.status):
         raise sender.status_error(request, response)
-    if remark := _mismatch(sender.payload, response):
+    if remark := _mismatch(sender, request, response):
         if response.status == 202:
             remark += "; to wait for the result, set poll_until (--poll-until)"
         message = sender.report(request, response, remark)
@@ -62,14 +82,15 @@ def complete(sender: Sender, send: Callable[[Request], Response], request: Reque
     return request, response
 
 
-def _mismatch(payload: HttpPayload, response: Response) -> str:
+def _mismatch(sender: Sender, request: Request, response: Response) -> str:
     """A remark on the first check that the body fails, or ""."""
+    payload = sender.payload
     if payload.expect_text is not None and not response.contains(payload.expect_text):
         return f", but without the text {payload.expect_text!r}"
     if payload.expect_json is not None:
         condition = Condition.parse(payload.expect_json)
         if not condition.holds(response.json):
-            found = described(response.json, condition.path)
+            found = sender.excerpt(request, described(response.json, condition.path))
             return f", but {found}; expected {payload.expect_json}"
     return ""
 
@@ -84,14 +105,21 @@ class _Operation:
     """Work that a service accepts, and finishes later."""
 
     def __init__(
-        self, sender: Sender, send: Callable[[Request], Response], request: Request
+        self,
+        sender: Sender,
+        authorizer: Authorizer | None,
+        request: Request,
+        values: Mapping[str, str],
     ) -> None:
         self._sender = sender
         self._context = sender.context
         self._payload = sender.payload
-        self._send = send
+        self._authorizer = authorizer
+        self._send = (authorizer or sender).send
+        self._values = values
+        self._seen: Request | None = None  # a poll of the URL to which a 303 led
         self._request = request
-        self._saved = sender.context.checkpoint
+        self._saved = self._checkpoint = sender.context.checkpoint
         self._noted = ""
         self._last: Exchange | None = None  # the newest poll that showed unfinished work
 
@@ -105,44 +133,93 @@ class _Operation:
             raise TimedOut(f"{error}: {self._sender.report(*self._last, remark)}") from None
 
     def _resume_or_start(self) -> Exchange:
-        match decoded(self._saved):
-            case {"status_url": str(url), "trusted": bool(is_trusted)}:
-                return self._poll(self._status_request(url, is_trusted=is_trusted))
-        request, response = self._sender.follow(self._send, self._request)
+        if poll := self._resumed():
+            return self._poll(poll)
+        request, response = self._sender.follow(self._send_first, self._request, self._is_final)
         if response.status != 202:  # The work may be done already.
-            if not self._payload.is_expected(response.status):
+            if not (
+                self._payload.is_expected(response.status) or self._is_final(request, response)
+            ):
                 raise self._sender.status_error(request, response)
             if self._has_succeeded(request, response):
                 return request, response
-        url = self._status_url(request, response)
-        poll = self._status_request(url, is_trusted=request.is_trusted)
-        if self._sender.mask(url) != url:
-            self._note("the status URL contains a secret, so a later attempt cannot resume polling")
+        if url := self._status_url(request, response):
+            poll = self._status_request(url, is_trusted=request.is_trusted)
+        else:
+            poll = self._seen
+        assert poll is not None, "a response without a status URL was accepted before a 303"
         self._remember(poll)
         self._wait(retry_after(response))
         return self._poll(poll)
 
+    def _resumed(self) -> Request | None:
+        match decoded(self._saved):
+            case {"status_url": str(url), "trusted": bool(is_trusted)}:
+                return self._status_request(url, is_trusted=is_trusted)
+            case {"status_url_parts": list(parts), "trusted": bool(is_trusted)}:
+                if self._authorizer:
+                    self._authorizer.log_in()
+                with contextlib.suppress(KeyError, TypeError, ValueError):
+                    if self._is_named(url := joined(parts, self._sender.secrets)):
+                        return self._status_request(url, is_trusted=is_trusted)
+                self._note(
+                    "cannot resume polling with the job's secrets; sending the request again"
+                )
+        return None
+
+    def _send_first(self, request: Request) -> Response:
+        """Sends the job's request or a redirect. The target of a 303 can be the status URL."""
+        payload = self._payload
+        is_elsewhere = payload.poll_url or payload.poll_url_header or payload.poll_url_json
+        if request.sees_other and self._seen is None and not is_elsewhere:
+            self._seen = self._status_request(request.url, is_trusted=request.is_trusted)
+            self._remember(self._seen)
+        return self._send(request)
+
+    def _is_final(self, request: Request, response: Response) -> bool:
+        """Whether the status is the outcome. A 303 to the first request may only accept work."""
+        return response.status in (self._payload.poll_until, self._payload.poll_fail) and (
+            request.is_poll or request.sees_other or self._payload.is_expected(response.status)
+        )
+
     def _status_url(self, request: Request, response: Response) -> str:
-        if self._payload.poll_url_json is None:
-            location = next(filter(None, (header_url(response, n) for n in _URL_HEADERS)), "")
-            problem = "it has no Location header; if the URL is in the body, set poll_url_json"
-        else:
-            path = parse_path(self._payload.poll_url_json)
-            found = value_at(response.json, path)
-            location = quoted(found.encode(errors="replace")) if isinstance(found, str) else ""
-            problem = described(response.json, path)
-        if location:
-            try:
-                return self._sender.resolve(request.url, location)
-            except Permanent as error:
-                problem = str(error)
+        """Returns "" if the response names none and a 303 has led to one. Raises Permanent."""
+        try:
+            location = self._location(response)
+            return location and self._sender.resolve(request.url, location)
+        except (LookupError, Permanent) as error:
+            problem = self._sender.excerpt(request, str(error))
         remark = f", with neither the result nor a usable status URL: {problem}"
         raise Permanent(self._sender.report(request, response, remark), kind="bad-status-url")
 
+    def _location(self, response: Response) -> str:
+        """The status URL as the response gives it. Raises LookupError."""
+        payload, until = self._payload, self._payload.poll_until
+        if payload.poll_url is not None:
+            paths = places_in(payload.poll_url, "response.")
+            found = {f"response.{path}": _identifier(response, path) for path in paths}
+            return filled(payload.status_template(), {**self._values, **found}, in_url=True)
+        if payload.poll_url_json is not None:
+            url = value_at(response.json, path := parse_path(payload.poll_url_json))
+            if not (url and isinstance(url, str)):
+                raise LookupError(described(response.json, path))
+            return quoted(url.encode(errors="replace"))
+        if payload.poll_url_header is not None:
+            if not (location := header_url(response, payload.poll_url_header.lower())):
+                raise LookupError(f"it has no {payload.poll_url_header} header")
+            return location
+        tests_status = isinstance(until, str) and Condition.parse(until).path == ("status",)
+        names = _URL_HEADERS_FOR_STATUS if tests_status else _URL_HEADERS
+        location = next(filter(None, (header_url(response, name) for name in names)), "")
+        if not (location or self._seen):
+            advice = "set poll_url_header, poll_url_json or poll_url"
+            raise LookupError(f"it has no Location header; {advice}")
+        return location
+
     def _status_request(self, url: str, *, is_trusted: bool) -> Request:
-        """Another origin gets none of the job's headers, since any could be a credential."""
-        poll = Request("GET", url, BASE_HEADERS, is_trusted=False, hides_query=True)
-        if not is_trusted or origin_of(url) != origin_of(self._payload.url):
+        """An untrusted origin gets none of the job's headers, since any could be a credential."""
+        poll = Request("GET", url, BASE_HEADERS, is_trusted=False, is_poll=True)
+        if not is_trusted or not self._sender.trusts(url):
             return poll
         headers = {
             name: text
@@ -166,17 +243,18 @@ class _Operation:
                 self._note(str(error).partition("\n")[0])
                 delay = error.retry_after
             else:
-                self._note(f"{self._sender.name(request)} returned {self._state(response)}")
+                state = self._sender.excerpt(request, self._state(response))
+                self._note(f"{self._sender.name(request)} returned {state}")
                 if self._has_succeeded(request, response):
                     return request, response
                 self._last = request, response
                 errors, delay = 0, retry_after(response)
-            self._remember(poll)  # in case the cluster could not store it earlier
+            self._save(self._checkpoint)  # in case the cluster could not store it earlier
             self._wait(delay)
 
     def _read_status(self, poll: Request) -> Exchange:
         """Raises AttemptFailed unless the response is about the operation."""
-        request, response = self._sender.follow(self._send, poll)
+        request, response = self._sender.follow(self._send, poll, self._is_final)
         until = self._payload.poll_until
         if response.status in (202, 204, until, self._payload.poll_fail):
             return request, response
@@ -194,7 +272,7 @@ class _Operation:
             self._give_up(self._sender.report(request, response, remark), "operation-failed")
         if not _meets(response, self._payload.poll_until):
             return False
-        if remark := _mismatch(self._payload, response):
+        if remark := _mismatch(self._sender, request, response):
             self._give_up(self._sender.report(request, response, remark), MISMATCH)
         return True
 
@@ -209,8 +287,25 @@ class _Operation:
         return f"{response.status}: {described(response.json, Condition.parse(until).path)}"
 
     def _remember(self, poll: Request) -> None:
-        if self._sender.mask(poll.url) == poll.url:  # A checkpoint must hold no credential.
-            self._save(json.dumps({"status_url": poll.url, "trusted": poll.is_trusted}).encode())
+        """Saves the status URL. A checkpoint must hold no credential."""
+        rest = _AFTER_HOST.sub(r"\1", poll.url, count=1)
+        parts = split_at_secrets(rest, self._sender.secrets)
+        is_named = self._is_named(poll.url)
+        literal = " ".join(parts[::2]) if is_named else poll.url
+        literal += f" {urllib.parse.unquote(literal)}"
+        if self._sender.mask(literal) != literal:
+            advice = "" if is_named else " unless its origin is in trusted_origins"
+            self._note(f"the status URL has a secret, so a retry cannot resume polling{advice}")
+            return
+        parts[0] = poll.url.removesuffix(rest) + parts[0]
+        url = {"status_url": poll.url} if len(parts) == 1 else {"status_url_parts": parts}
+        self._checkpoint = json.dumps({**url, "trusted": poll.is_trusted}).encode()
+        self._save(self._checkpoint)
+
+    def _is_named(self, url: str) -> bool:
+        """Whether the job names a URL's origin. A checkpoint can send a secret nowhere else."""
+        template = self._payload.poll_url and self._payload.status_template()
+        return self._sender.trusts(url) or bool(template and origin_of(template) == origin_of(url))
 
     def _save(self, checkpoint: bytes) -> None:
         """A failure is only logged, because ending the attempt would repeat the request."""
@@ -225,11 +320,20 @@ class _Operation:
         """Adds a line to the run's log, unless it repeats the previous one."""
         if text != self._noted:
             self._noted = text
-            self._context.control.log(f"{self._sender.mask(text)[:2048]}\n".encode())
+            self._sender.log(self._sender.mask(text)[:2048])
 
     def _wait(self, asked: timedelta | None) -> None:
         asked_s = min(asked.total_seconds(), POLL_INTERVAL_S_MAX) if asked else 0.0
         _sleep(self._context, max(self._payload.poll_interval_s or POLL_INTERVAL_S, asked_s))
+
+
+def _identifier(response: Response, path: str) -> str:
+    """The text or integer at a path, for use in a URL. Raises LookupError."""
+    found = value_at(response.json, keys := parse_path(path))
+    text = str(found) if type(found) in (str, int) else ""
+    if not text or not text.isprintable() or {".", ".."} & {*text.split("/")}:
+        raise LookupError(described(response.json, keys))
+    return text
 
 
 def _sleep(context: Context, seconds: float) -> None:

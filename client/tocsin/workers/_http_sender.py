@@ -1,11 +1,15 @@
-"""Sends the requests of one attempt, and turns their failures into masked errors."""
+"""Sends the requests of one attempt, and turns their failures into masked errors.
+
+These errors name a URL with its path, as the run's log does. `run_http` removes the path from the
+error that it raises.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import email.utils
+import functools
 import http.client
-import json
 import re
 import ssl
 import time
@@ -16,14 +20,23 @@ from datetime import UTC, datetime, timedelta
 
 import httpcore
 
+from tocsin._urls import without_paths
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.worker._attempt import PAYLOAD_INVALID
-from tocsin.worker._secrets import PART_LENGTH_MIN, Masker
-from tocsin.workers._addresses import AddressRefused
+from tocsin.worker._secrets import Masker
+from tocsin.workers._addresses import AddressRefused, matches_host
 from tocsin.workers._blocking import call_until_stopped
+from tocsin.workers._http_secrets import spellings
 from tocsin.workers._http_transport import Response, Transport
-from tocsin.workers.http_payload import HttpPayload, HttpPayloadError, check_url, quoted
+from tocsin.workers.http_payload import (
+    HttpPayload,
+    HttpPayloadError,
+    check_url,
+    origin_of,
+    origin_pattern,
+    quoted,
+)
 
 ERROR_BODY_BYTES = 1024  # response bytes shown with an error
 RETRY_AFTER_MAX = timedelta(hours=24)
@@ -32,6 +45,7 @@ BASE_HEADERS = {"User-Agent": "tocsin-worker", "Accept-Encoding": "identity"}
 
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _TIMEOUT_S_MAX = 366 * 86_400.0  # sockets and locks reject an infinite timeout
+_SCANNED_CHARS = 16 * 1024  # of a server's text: an excerpt, and a URL that begins in it
 _LEARNED_MAX = 100  # masked values, such as the tokens of a long attempt
 _FAILURES = (
     OSError,
@@ -48,8 +62,9 @@ class Request:
     """A request to send.
 
     Attributes:
-        is_trusted: whether it may carry credentials. That ends for good at another origin.
-        hides_query: whether messages omit its query, which can be a server's signature.
+        is_trusted: whether it may carry credentials. That ends for good at an untrusted origin.
+        is_poll: whether it reads a status URL, whose query can be a server's signature.
+        sees_other: whether a 303 has led to it.
     """
 
     method: str
@@ -57,46 +72,66 @@ class Request:
     headers: Mapping[str, str] = field(repr=False)
     body: bytes | None = field(default=None, repr=False)
     is_trusted: bool = True
-    hides_query: bool = False
+    is_poll: bool = False
+    sees_other: bool = False
 
 
 class Sender:
     """Its methods raise AttemptFailed, or ControlFlow once the attempt must stop.
 
     Args:
-        transport: makes a transport with a timeout in seconds.
-        secrets: values to mask.
-        host_only: whether errors omit the path and query of URLs.
+        transport: makes a transport with a timeout in seconds, and a callback for resends.
+        url: that of the job's request.
+        secrets: the job's credentials by name, which are masked.
+        mask: further values to mask.
+        host_only: whether the run's log omits the paths of URLs too.
+
+    Attributes:
+        secrets: as given, with the newest token.
     """
 
     def __init__(
         self,
         context: Context,
         payload: HttpPayload,
-        transport: Callable[[float], Transport],
-        secrets: Iterable[str],
+        transport: Callable[[float, Callable[[str], None]], Transport],
         *,
+        url: str,
+        secrets: Mapping[str, str],
+        mask: Iterable[str],
         host_only: bool,
     ) -> None:
         self.context = context
         self.payload = payload
         self._transport = transport
         self._host_only = host_only
-        self._secrets = list(secrets)
+        self._url = url
+        self.secrets = dict(secrets)
+        self._masked = [*mask, *secrets.values()]
         self._learned: list[str] = []
-        self._masker = Masker(_spellings(self._secrets))
+        self._masker = _masker(self._masked)
         self._began = time.monotonic()
 
     def follow(
-        self, send: Callable[[Request], Response], request: Request
+        self,
+        send: Callable[[Request], Response],
+        request: Request,
+        is_final: Callable[[Request, Response], bool] = lambda *_: False,
     ) -> tuple[Request, Response]:
-        """Sends a request and its redirects within one `timeout_s`. Returns the last exchange."""
+        """Sends a request and its redirects within one `timeout_s`. Returns the last exchange.
+
+        Args:
+            is_final: whether a redirect is the answer, and so is not followed.
+        """
         self._began, limit = time.monotonic(), self.payload.redirects_max
-        for _ in range(limit + 1):
+        for count in range(limit + 1):
             response = send(request)
-            if limit == 0 or not _location(response):
+            if limit == 0 or not _location(response) or is_final(request, response):
                 return request, response
+            cause = f"{self.name(request)} returned {response.status}"
             request = self._redirected(request, response)
+            if count < limit and not request.is_poll:
+                self.log(f"{cause}; sending {self.name(request)}")
         raise Permanent(
             f"more than {limit} redirects (redirects_max); the next is to "
             f"{self.display(request.url)}",
@@ -111,7 +146,7 @@ class Sender:
     def send(self, request: Request) -> Response:
         """Sends one request. Its connection is released however this ends."""
         timeout_s = self.remaining_s()
-        transport = self._transport(timeout_s)
+        transport = self._transport(timeout_s, functools.partial(self.log_resend, request))
         try:
             return call_until_stopped(
                 self.context,
@@ -131,14 +166,25 @@ class Sender:
     def _redirected(self, request: Request, response: Response) -> Request:
         target = self.resolve(request.url, _location(response))
         dropped: set[str] = set()
-        if origin_of(target) != origin_of(request.url):
+        if origin_of(target) != origin_of(request.url) and not (
+            request.is_trusted and self.trusts(target)
+        ):
             request = replace(request, is_trusted=False)
             dropped.update(_FOR_ONE_ORIGIN, map(str.lower, self.payload.secret_headers))
         if _becomes_get(request.method, response.status):
             request = replace(request, method="GET", body=None)
             dropped.update(n for n in map(str.lower, request.headers) if n.startswith("content-"))
         headers = {n: text for n, text in request.headers.items() if n.lower() not in dropped}
-        return replace(request, url=target, headers=headers)
+        sees_other = request.sees_other or response.status == 303
+        return replace(request, url=target, headers=headers, sees_other=sees_other)
+
+    def trusts(self, url: str) -> bool:
+        """Whether the job allows its credentials at a URL's origin."""
+        scheme, host, port = origin = origin_of(url)
+        return origin == origin_of(self.payload.url) or any(
+            (each[0], each[2]) == (scheme, port) and matches_host(host, [each[1]])
+            for each in map(origin_pattern, self.payload.trusted_origins)
+        )
 
     def resolve(self, base: str, location: str) -> str:
         """The absolute form of a URL that the server at `base` named."""
@@ -146,9 +192,8 @@ class Sender:
             target = urllib.parse.urljoin(base, location).partition("#")[0]
             scheme = check_url(target).scheme
         except ValueError:
-            raise Permanent(
-                f"redirected to an invalid URL: {self.display(location)}", kind="bad-redirect"
-            ) from None
+            self.log(f"not a valid URL: {self.display(location)}")
+            raise Permanent("redirected to an invalid URL", kind="bad-redirect") from None
         if origin_of(base)[0] == "https" and scheme != "https":
             raise Permanent("redirected from https to http", kind="bad-redirect")
         return target
@@ -156,35 +201,57 @@ class Sender:
     def hide(self, *values: str) -> None:
         """Masks further values from now on."""
         self._learned = list(dict.fromkeys([*values, *self._learned]))[:_LEARNED_MAX]
-        self._masker = Masker(_spellings([*self._secrets, *self._learned]))
+        self._masker = _masker([*self._masked, *self._learned])
 
     def mask(self, text: str) -> str:
         return self._masker.mask(text)
 
     def display(self, url: str) -> str:
-        if self._host_only:
-            origin = re.match(r"\w+://[^/?#]*", url)
-            url = origin[0] if origin else "another URL"
-        return self.mask(url)[:1024]
+        """A URL for the run's log, without its query."""
+        url = re.split("[?#]", self.mask(url))[0][:1024]
+        url = urllib.parse.quote(url, safe="!$%&'()*+,/:;=@[]")  # so that it is one word
+        return without_paths(url) if self._host_only else url
+
+    def target(self, request: Request, location: str) -> str:
+        """Where a redirect leads, for a message."""
+        with contextlib.suppress(ValueError):
+            url = urllib.parse.urljoin(request.url, location)
+            if url.startswith(("http://", "https://")):
+                return self.display(url)
+        return "an invalid URL"
 
     def name(self, request: Request) -> str:
-        return f"{request.method} {self.display(visible_url(request))}"
+        return f"{request.method} {self.display(request.url)}"
+
+    def excerpt(self, request: Request, text: str) -> str:
+        """The start of a server's text, without secrets and without the parts of URLs."""
+        urls = map(self.mask, {self._url, quoted(self._url), request.url})
+        text = without_paths(self.mask(text)[:_SCANNED_CHARS], urls)
+        return text.encode()[:ERROR_BODY_BYTES].decode("utf-8", "ignore").strip()
+
+    def log(self, text: str) -> None:
+        """Adds a line to the run's log. Any thread may call this."""
+        self.context.control.log(f"{text}\n".encode(errors="replace"))
+
+    def log_resend(self, request: Request, reason: str) -> None:
+        self.log(f"{self.name(request)}: sending it again, because {reason}")
 
     def report(self, request: Request, response: Response, remark: str) -> str:
-        """An error message with the status, a remark and the start of the body."""
+        """An error message with the status, a remark and the start of the body.
+
+        Args:
+            remark: any text of the server in it must have passed through `excerpt` or `display`.
+        """
         status = f"{response.status} {http.client.responses.get(response.status, '')}".rstrip()
-        remark = self.mask(remark)[: 2 * ERROR_BODY_BYTES]
-        excerpt = self.mask(response.text()).encode()[:ERROR_BODY_BYTES].decode("utf-8", "ignore")
-        return f"{self.name(request)} returned {status}{remark}\n{excerpt.strip()}".rstrip()
+        body = self.excerpt(request, response.text())
+        return f"{self.name(request)} returned {status}{self.mask(remark)}\n{body}".rstrip()
 
     def status_error(self, request: Request, response: Response) -> AttemptFailed:
         remark = ""
         if location := _location(response):
-            with contextlib.suppress(ValueError):
-                location = urllib.parse.urljoin(request.url, location)
-            remark = f", a redirect to {self.display(location)}"
+            remark = f", a redirect to {self.target(request, location)}"
             if not self._host_only:
-                remark += "; use that URL, or set redirects_max (--redirects-max) to follow it"
+                remark += "; set redirects_max (--redirects-max) to follow it"
         retryable = self.payload.is_retryable(response.status)
         return AttemptFailed(
             self.report(request, response, remark),
@@ -194,7 +261,7 @@ class Sender:
         )
 
     def _failure(self, request: Request, error: Exception, transport: Transport) -> AttemptFailed:
-        kind, problem = "connect-failed", self.mask(str(error))[:ERROR_BODY_BYTES]
+        kind, problem = "connect-failed", self.excerpt(request, str(error))
         limit_s, elapsed_s = self.payload.timeout_s, time.monotonic() - self._began
         if isinstance(error, TimeoutError | httpcore.TimeoutException):
             what = "the response did not end" if transport.has_response else "no response"
@@ -210,29 +277,8 @@ class Sender:
         return AttemptFailed(f"{self.name(request)}: {problem}", kind=kind)
 
 
-def visible_url(request: Request) -> str:
-    return request.url.partition("?")[0] if request.hides_query else request.url
-
-
-def origin_of(url: str) -> tuple[str, str | None, int | None]:
-    parts = check_url(url)
-    return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
-
-
-def _spellings(values: list[str]) -> list[str]:
-    """The forms in which a server might echo secrets, such as a token without `Bearer`."""
-    words = [word for value in values for word in value.split() if len(word) >= PART_LENGTH_MIN]
-    return [
-        form
-        for text in (*values, *words)
-        for form in (
-            text,
-            json.dumps(text)[1:-1],
-            json.dumps(text)[1:-1].replace("/", "\\/"),
-            urllib.parse.quote(text, safe=""),
-            urllib.parse.quote_plus(text),
-        )
-    ]
+def _masker(values: list[str]) -> Masker:
+    return Masker(spellings({str(index): each for index, each in enumerate(values)}).values())
 
 
 def _location(response: Response) -> str:

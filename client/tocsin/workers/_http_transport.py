@@ -127,7 +127,9 @@ class Transport(httpcore.NetworkBackend):
         idle: connections that this attempt may reuse and add to. Only direct, idempotent requests
             do, because a server may close a reused connection after it has begun the work.
         namespace: only attempts of one namespace share a connection.
-        may_repeat: whether a request that might have been read can be sent again. Reuse needs this.
+        may_repeat: whether an idempotent request that might have been read can be sent again.
+            Reuse needs this.
+        on_resend: called with the reason before the request is sent again.
 
     Attributes:
         has_response: whether the headers of the latest response have arrived.
@@ -139,6 +141,7 @@ class Transport(httpcore.NetworkBackend):
         tls: ssl.SSLContext,
         proxy: Proxy | None,
         timeout_s: float,
+        on_resend: Callable[[str], None],
         *,
         idle: IdleConnections | None = None,
         namespace: str = "",
@@ -146,6 +149,7 @@ class Transport(httpcore.NetworkBackend):
     ) -> None:
         self._idle = idle if may_repeat else None
         self._may_repeat = may_repeat
+        self._on_resend = on_resend
         self._connect_time = 0.0
         self._namespace = namespace
         self._policy = policy
@@ -184,31 +188,38 @@ class Transport(httpcore.NetworkBackend):
                 try:
                     return self._exchange(pool, request)
                 except (httpcore.NetworkError, httpcore.RemoteProtocolError) as error:
-                    if not self._was_dropped(error):
+                    if not (reason := self._reason_to_resend(method, error)):
                         raise
                 self._close_handle()
+                self._announce_resend(reason)
                 return self._exchange(pool, request)
         finally:
             self._close_handle()
 
-    def _was_dropped(self, error: Exception) -> bool:
-        """Whether the server closed a new connection without reading the request.
+    def _reason_to_resend(self, method: str, error: Exception) -> str:
+        """Why a request whose new connection failed may be sent again, or "" if it may not.
 
-        A reloading server does that to the connections that it has just accepted.
+        A reloading server closes the connections that it has just accepted.
         """
+        unsent = "the server closed the connection before the request arrived"
         if isinstance(error, httpcore.ConnectError):  # in the TLS handshake
             closes = ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError
-            return any(isinstance(cause, closes) for cause in error.args)
+            return unsent if any(isinstance(cause, closes) for cause in error.args) else ""
         counts = None if self._socket is None else byte_counts(self._socket)
         if counts == (1, 1):  # The server's FIN left before the request arrived.
-            return True
-        # Closing a socket with unread data resets it. A server can also do so on purpose after
-        # reading, so this is no proof. If a write met the reset, only the missing FIN shows it.
+            return unsent
+        # Closing a socket with unread data resets it, but so does a process that dies after its
+        # work. If a write met the reset, only the missing FIN shows it.
         is_reset = (counts is not None and counts[1] == 0) or any(
             isinstance(cause, ConnectionResetError) for cause in error.args
         )
         is_early = time.monotonic() - self._connect_time < EARLY_RESET_S and not self.has_response
-        return self._may_repeat and is_reset and is_early
+        may_repeat = self._may_repeat and method in _IDEMPOTENT
+        return "the server reset the connection" if may_repeat and is_reset and is_early else ""
+
+    def _announce_resend(self, reason: str) -> None:
+        self._check_active()
+        self._on_resend(reason)
 
     def _send_shared(self, idle: IdleConnections, request: _Request) -> Response:
         origin = request.url.origin
@@ -220,6 +231,7 @@ class Transport(httpcore.NetworkBackend):
             except (httpcore.NetworkError, httpcore.RemoteProtocolError):
                 if self.has_response:
                     raise
+            self._announce_resend("a reused connection closed")
         new = Connection(httpcore.HTTPConnection(origin, self._tls, network_backend=self))
         return self._send_on(new, request, keep)
 

@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from tocsin._transport.tls import client_context
+from tocsin._urls import without_paths
 from tocsin.client import Endpoints
 from tocsin.context import Context
-from tocsin.errors import Permanent
+from tocsin.errors import AttemptFailed, Permanent, TimedOut
 from tocsin.fencing import http_headers
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
@@ -29,7 +30,7 @@ from tocsin.workers._http_conditions import decoded
 from tocsin.workers._http_connections import IdleConnections
 from tocsin.workers._http_oauth2 import Authorizer, Tokens
 from tocsin.workers._http_outcome import complete
-from tocsin.workers._http_sender import BASE_HEADERS, Request, Sender, visible_url
+from tocsin.workers._http_sender import BASE_HEADERS, Request, Sender
 from tocsin.workers._http_transport import Proxy, Response, Transport
 from tocsin.workers.http_payload import (
     HANDLER,
@@ -78,7 +79,7 @@ def create_http_worker(
         try:
             request = HttpPayload.from_json_bytes(payload)
         except (HttpPayloadError, TypeError) as error:
-            raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
+            raise Permanent(without_paths(str(error)), kind=PAYLOAD_INVALID) from None
         return run_http(
             context,
             request,
@@ -122,8 +123,8 @@ def run_http(
 
     Args:
         body: sent as it is, in place of the payload's.
-        mask: values to mask in the result and in errors, besides those of secret headers.
-        host_only: whether errors omit the path and query of URLs.
+        mask: values to mask in the result and in errors, besides the job's secrets.
+        host_only: whether the run's log omits the paths of URLs, as errors always do.
         idle: the worker's open connections, all made with this `policy` and `tls`.
         tokens: the worker's OAuth2 tokens; None: fetch one for this call.
 
@@ -140,7 +141,11 @@ def run_http(
         Cancelled, LeaseLost, TimedOut, Draining: it was stopped.
     """
     began, secrets = time.monotonic(), secrets or Secrets()
-    secret = _secret_headers(context, payload, secrets)
+    names = dict.fromkeys([*payload.secret_headers.values(), *payload.url_secrets()])
+    named = {f"secret.{name}": secrets.get(namespace_of(context), name) for name in names}
+    texts = payload.url, payload.poll_url or "", payload.body or "", *payload.headers.values()
+    values = _values(context) | named if any("{{" in text for text in texts) else named
+    request = _request(context, payload, values, body)
     transport = functools.partial(
         Transport,
         policy or AddressPolicy(),
@@ -148,24 +153,31 @@ def run_http(
         proxy,
         idle=idle,
         namespace=namespace_of(context),
-        may_repeat=context.attempt < context.max_attempts,  # A retry would repeat it anyway.
+        may_repeat=context.attempt < context.max_attempts,
     )
-    sender = Sender(context, payload, transport, [*mask, *secret.values()], host_only=host_only)
-    send = Authorizer(sender, secrets, tokens or Tokens()).send if payload.oauth2 else sender.send
-    request, response = complete(sender, send, _request(context, payload, secret, body))
+    sender = Sender(
+        context, payload, transport, url=request.url, secrets=named, mask=mask, host_only=host_only
+    )
+    authorizer = Authorizer(sender, secrets, tokens or Tokens()) if payload.oauth2 else None
+    try:
+        request, response = complete(sender, authorizer, request, values)
+    except (AttemptFailed, TimedOut) as error:
+        # Errors reach the worker's log and events. Only the run's log gets the paths.
+        if (message := without_paths(str(error))) != str(error):
+            sender.log(str(error))
+            error.args = (message,)
+        raise
     return _result(sender, request, response, time.monotonic() - began)
 
 
 def _request(
-    context: Context, payload: HttpPayload, secret: Mapping[str, str], body: bytes | None
+    context: Context, payload: HttpPayload, values: Mapping[str, str], body: bytes | None
 ) -> Request:
-    texts = payload.url, payload.body or "", *payload.headers.values()
-    values = _values(context) if any("{{" in text for text in texts) else {}
     headers = merge_headers(
         BASE_HEADERS,
         http_headers(context),
         {name: filled(text, values) for name, text in payload.headers.items()},
-        secret,
+        _secret_headers(payload, values),
     )
     if body is None and payload.body is not None:
         body = filled(payload.body, values).encode()
@@ -183,10 +195,10 @@ def merge_headers(*layers: Mapping[str, str]) -> dict[str, str]:
     return dict(merged.values())
 
 
-def _secret_headers(context: Context, payload: HttpPayload, secrets: Secrets) -> dict[str, str]:
+def _secret_headers(payload: HttpPayload, values: Mapping[str, str]) -> dict[str, str]:
     headers = {}
     for header, name in payload.secret_headers.items():
-        headers[header] = secrets.get(namespace_of(context), name)
+        headers[header] = values[f"secret.{name}"]
         if not is_header_text(headers[header]):
             raise invalid_secret(name, "must be one line of Latin-1 text, at most 8 KiB")
     return headers
@@ -198,10 +210,11 @@ def _result(
     """Builds the result, with the body truncated until the JSON fits the result size limit."""
     data = sender.mask(response.text()).encode()
     text, truncated = data[:BODY_BYTES_MAX].decode("utf-8", "ignore"), len(data) > BODY_BYTES_MAX
+    url = request.url.partition("?")[0] if request.is_poll else request.url
     while True:
         result = {
             "status": response.status,
-            "url": sender.mask(visible_url(request))[:1024],
+            "url": sender.mask(url)[:1024],
             "body": text,
             "body_truncated": truncated,
             "duration_ms": int(elapsed_s * 1_000),

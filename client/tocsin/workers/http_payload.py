@@ -6,7 +6,7 @@
      "timeout_s": 30, "redirects_max": 0, "secret_headers": {"Authorization": "api-token"}}
 
 Only `url` is required. Names in double braces are placeholders for the attempt's values. They work
-in the URL after the host, in headers and in the body.
+in the URL after the host, in headers and in the body. A URL can also have `{{secret.NAME}}`.
 """
 
 from __future__ import annotations
@@ -30,10 +30,14 @@ URL_LENGTH_MAX = 8 * 1024
 HEADERS_MAX = 64
 HEADER_LENGTH_MAX = 8 * 1024
 REDIRECTS_MAX = 10
+URL_SECRETS_MAX = 16
+TRUSTED_ORIGINS_MAX = 16
+FORM_FIELDS_MAX = 16
 TIMEOUT_S_MAX = 86_400.0
 POLL_INTERVAL_S = 5.0
 POLL_INTERVAL_S_MIN = 0.1
 POLL_INTERVAL_S_MAX = 3_600.0
+OAUTH2_AUTH = ("basic", "post", "basic-raw")
 PLACES = frozenset(
     {
         "attempt",
@@ -73,18 +77,24 @@ _OWN_HEADERS = frozenset(
 )
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}")
 _PLACE = re.compile(r"\{\{\s*([A-Za-z_]*)\s*\}\}")
+_URL_PLACE = re.compile(r"\{\{\s*([A-Za-z_]*|(?:secret|response)\.[^{}\s]*)\s*\}\}")
+_LIKE_SECRET = re.compile(r"\{\{\s*secrets?\.")
+_ORIGIN = re.compile(r"(https?://)(\*\.(?=[^.]+\.[^.:/]))?([^*/?#]{1,300})/?")
+_FORM_FIELD = re.compile(r"form\.(?!(?:client_id|client_secret|password)$)[\w.:-]{1,128}", re.ASCII)
 _STATUS_CLASS = re.compile(r"[1-5]xx")
 _HOST_LABELS = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 _NO_BODY = frozenset({"GET", "HEAD"})
 _OAUTH2_REQUIRED = ("token_url", "client_id", "secret_name")
-_OAUTH2_KEYS = (*_OAUTH2_REQUIRED, "scope", "audience", "auth")
-_POLL_SETTINGS = ("poll_fail", "poll_interval_s", "poll_url_json")
+_OAUTH2_KEYS = (*_OAUTH2_REQUIRED, "scope", "audience", "resource", "auth")
+_STATUS_URL_SOURCES = ("poll_url_json", "poll_url_header", "poll_url")
+_POLL_SETTINGS = ("poll_fail", "poll_interval_s", *_STATUS_URL_SOURCES)
 # Older workers reject unknown keys, and 0.1.0 a null timeout.
 _OMITTED_IF_UNSET = (
     *("secret_headers", "timeout_s", "oauth2", "expect_text", "expect_json", "poll_until"),
     *_POLL_SETTINGS,
+    "trusted_origins",
 )
-_CONDITION = "PATH=VALUE, such as ok=true or jobs.0.state=done|skipped"
+_CONDITION = "PATH=VALUE, such as ok=true or jobs.0.state=done|skipped, or PATH is present|absent"
 
 
 class HttpPayloadError(PayloadError):
@@ -103,7 +113,8 @@ class HttpPayload:
         redirects_max: how many are followed; 0: a redirect is an answer like any other.
         secret_headers: by header, the name of the worker's secret that holds its value.
         oauth2: client credentials for a bearer token: `token_url`, `client_id` and `secret_name`,
-            and optionally `scope`, `audience` and `auth` (`basic` or `post`).
+            and optionally `scope`, `audience`, `resource`, `form.NAME` for any other field of
+            the token request, and `auth` (`basic`, `basic-raw` or `post`).
         expect_text: text that the final response must contain.
         expect_json: a condition that it must meet, such as `ok=true`.
         poll_until: follows a 202 to its status URL, until that meets this condition or returns
@@ -111,6 +122,10 @@ class HttpPayload:
         poll_fail: the condition or status with which the polled work has failed.
         poll_interval_s: between polls, seconds; None: 5.
         poll_url_json: the path of the status URL in the body of the 202; None: use its headers.
+        poll_url_header: the header of the 202 that holds the status URL; None: the usual ones.
+        poll_url: a template for the status URL, such as `/exports/{{response.id}}`.
+        trusted_origins: further origins, such as `https://*.example.com`, that get the job's
+            credentials in redirects and polls.
 
     Raises:
         HttpPayloadError: a field is invalid.
@@ -132,6 +147,9 @@ class HttpPayload:
     poll_fail: int | str | None = None
     poll_interval_s: float | None = None
     poll_url_json: str | None = None
+    poll_url_header: str | None = None
+    poll_url: str | None = None
+    trusted_origins: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         check_url(self.url)
@@ -157,6 +175,9 @@ class HttpPayload:
             self._check_oauth2()
         self._check_expectations()
         self._check_polling()
+        self._check_status_url()
+        self._check_origins()
+        self._check_url_secrets()
 
     @classmethod
     def from_json_bytes(cls, data: bytes) -> HttpPayload:
@@ -197,6 +218,72 @@ class HttpPayload:
     def is_retryable(self, status: int) -> bool:
         return _has(self.retryable_status, status)
 
+    def _urls(self) -> dict[str, str]:
+        """The templates that can use secrets, by their field."""
+        token_url = self.oauth2.get("token_url", "")
+        return {"url": self.url, "poll_url": self.poll_url or "", "oauth2": token_url}
+
+    def url_secrets(self) -> list[str]:
+        """The names of the secrets that the URLs use."""
+        return places_in(" ".join(self._urls().values()), "secret.")
+
+    def has_unexpanded_secret(self) -> bool:
+        """Whether text that looks like a secret's placeholder would be sent as it is."""
+        urls = (_URL_PLACE.sub("", url) for url in self._urls().values())
+        return any(map(_LIKE_SECRET.search, (*urls, self.body or "", *self.headers.values())))
+
+    def _check_url_secrets(self) -> None:
+        for key, url in self._urls().items():
+            names = places_in(url, "secret.")
+            if not all(map(is_secret_name, names)):
+                raise HttpPayloadError(f"expected {NAME_RULE} after `secret.`", key)
+            if len(names) > URL_SECRETS_MAX:
+                raise HttpPayloadError(f"expected at most {URL_SECRETS_MAX} secrets in a URL", key)
+
+    def _check_origins(self) -> None:
+        origins = self.trusted_origins
+        allowed = f"up to {TRUSTED_ORIGINS_MAX} origins, such as https://eu.example.com or "
+        error = HttpPayloadError(f"expected {allowed}https://*.example.com", "trusted_origins")
+        if not isinstance(origins, list | tuple) or len(origins) > TRUSTED_ORIGINS_MAX:
+            raise error
+        try:
+            for origin in origins:
+                origin_pattern(origin)
+        except (TypeError, ValueError):
+            raise error from None
+        object.__setattr__(self, "trusted_origins", tuple(origins))
+
+    def _check_status_url(self) -> None:
+        given = [key for key in _STATUS_URL_SOURCES if getattr(self, key) is not None]
+        if len(given) > 1:
+            raise HttpPayloadError(f"give only one of {' and '.join(given)}", given[-1])
+        name, template = self.poll_url_header, self.poll_url
+        if name is not None and not (isinstance(name, str) and _HEADER_NAME.fullmatch(name)):
+            raise _wrong("poll_url_header", name, "a valid header name")
+        if template is None:
+            return
+        try:
+            scheme = check_url(self.status_template()).scheme
+            for path in places_in(template, "response."):
+                parse_path(path)
+            if "{{" in _URL_PLACE.sub("", template):
+                raise ValueError("an unknown placeholder")
+        except ValueError:
+            raise HttpPayloadError(
+                f"expected a URL or a path from / of at most {URL_LENGTH_MAX} characters, with "
+                "placeholders only after the host, such as /exports/{{response.id}}",
+                "poll_url",
+            ) from None
+        if (check_url(self.url).scheme, scheme) == ("https", "http"):
+            raise HttpPayloadError("expected https, because url has it", "poll_url")
+
+    def status_template(self) -> str:
+        """`poll_url` as an absolute URL, so that no value in it can choose the host."""
+        if not re.match("/(?!/)", template := str(self.poll_url)):
+            return template
+        parts = check_url(self.url)
+        return f"{parts.scheme}://{parts.netloc}{template}"
+
     def _check_secret_headers(self) -> None:
         if not isinstance(self.secret_headers, Mapping) or not all(
             map(is_secret_name, self.secret_headers.values())
@@ -215,14 +302,21 @@ class HttpPayload:
         if not isinstance(settings, Mapping):
             raise HttpPayloadError(f"expected an object with the keys {keys}", "oauth2")
         for key, value in settings.items():
-            if key not in _OAUTH2_KEYS:
-                raise _wrong("oauth2", key, f"one of the keys {keys}")
+            if key not in _OAUTH2_KEYS and not _FORM_FIELD.fullmatch(str(key)):
+                others = "or form.NAME for a field that is not a credential"
+                raise _wrong("oauth2", key, f"one of the keys {keys}, {others}")
             if not (isinstance(value, str) and 0 < len(value) <= URL_LENGTH_MAX):
                 raise HttpPayloadError(
                     f"{key} must be text of 1 to {URL_LENGTH_MAX} characters", "oauth2"
                 )
             if not value.isprintable() or _PLACE.search(value):
                 raise HttpPayloadError(f"{key} must be one line, without placeholders", "oauth2")
+        form = [key for key in settings if key not in _OAUTH2_KEYS]
+        if len(form) > FORM_FIELDS_MAX:
+            raise HttpPayloadError(f"expected at most {FORM_FIELDS_MAX} form fields", "oauth2")
+        for key in form:
+            if key.removeprefix("form.") in settings or _LIKE_SECRET.search(settings[key]):
+                raise HttpPayloadError(f"{key} cannot repeat a key or use a secret", "oauth2")
         if missing := [key for key in _OAUTH2_REQUIRED if key not in settings]:
             is_joined = any(f"{key}=" in text for key in missing for text in settings.values())
             advice = "; give each key separately" if is_joined else ""
@@ -235,8 +329,8 @@ class HttpPayload:
             ) from None
         if not is_secret_name(settings["secret_name"]):
             raise HttpPayloadError(f"secret_name must be {NAME_RULE}", "oauth2")
-        if settings.get("auth", "basic") not in ("basic", "post"):
-            raise HttpPayloadError("auth must be basic or post", "oauth2")
+        if settings.get("auth", "basic") not in OAUTH2_AUTH:
+            raise HttpPayloadError("auth must be basic-raw, basic or post", "oauth2")
         if "authorization" in map(str.lower, (*self.headers, *self.secret_headers)):
             raise HttpPayloadError("cannot be used with an Authorization header", "oauth2")
 
@@ -304,29 +398,46 @@ def _check_headers(key: str, headers: object) -> None:
 
 def check_url(url: object) -> urllib.parse.SplitResult:
     """The parts of a URL that may be called, encoded as ASCII. Raises HttpPayloadError."""
-    allowed = f"an http or https URL of at most {URL_LENGTH_MAX} printable characters"
+    # No error quotes the URL, which can hold a key.
+    allowed = f"expected an http or https URL of at most {URL_LENGTH_MAX} printable characters"
     if not isinstance(url, str) or len(url) > URL_LENGTH_MAX:
-        raise _wrong("url", url, allowed)
-    plain = _PLACE.sub("x", url)
+        raise HttpPayloadError(allowed, "url")
+    plain = _URL_PLACE.sub("x", url)
     if not plain.isprintable() or " " in plain:
-        raise _wrong("url", url, f"{allowed}; percent-encode other characters")
+        raise HttpPayloadError(f"{allowed}; percent-encode spaces and other characters", "url")
     try:
         parts = urllib.parse.urlsplit(url)
         port = parts.port
-    except ValueError as error:
-        raise HttpPayloadError(f"got {url!r}: {error}", "url") from None
+    except ValueError:
+        raise HttpPayloadError("expected a valid host name and port", "url") from None
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
-        raise _wrong("url", url, allowed)
+        raise HttpPayloadError(allowed, "url")
     if "@" in parts.netloc:
-        raise _wrong("url", url, "no user name or password; send credentials in a header")
+        problem = "expected no user name or password; send credentials in a header"
+        raise HttpPayloadError(problem, "url")
     if "{" in parts.netloc or "}" in parts.netloc:
-        raise _wrong("url", url, "a host without placeholders")
+        raise HttpPayloadError("expected a host without placeholders", "url")
     _check_places("url", url)
     try:
         netloc = _ascii_netloc(parts.netloc)
     except ValueError:
-        raise _wrong("url", url, "a valid host name") from None
+        raise _wrong("url", parts.netloc, "a valid host name") from None
     return parts._replace(netloc=netloc, path=quoted(parts.path), query=quoted(parts.query))
+
+
+def origin_pattern(origin: str) -> tuple[str, str, int]:
+    """The scheme, host or `*.domain`, and port of a trusted origin. Raises ValueError."""
+    if not (found := _ORIGIN.fullmatch(origin)):
+        raise ValueError("not an origin")
+    scheme, host, port = origin_of(found[1] + found[3])
+    return scheme, (found[2] or "") + host, port
+
+
+def origin_of(url: str) -> tuple[str, str, int]:
+    """The scheme, host and port of a URL. Raises HttpPayloadError."""
+    parts = check_url(url)
+    default_port = 443 if parts.scheme == "https" else 80
+    return parts.scheme, parts.hostname or "", parts.port or default_port
 
 
 def quoted(text: str | bytes) -> str:
@@ -349,13 +460,25 @@ def _ascii_netloc(netloc: str) -> str:
 
 
 def filled(text: str, values: Mapping[str, str], *, in_url: bool = False) -> str:
-    """Fills in the placeholders. With `in_url`, their values are percent-encoded."""
+    """Fills in the placeholders, in one pass. With `in_url`, their values are percent-encoded.
+
+    Only a URL takes secrets and a response's values. The latter keep their slashes in a path.
+    """
 
     def value(place: re.Match[str]) -> str:
+        if "." in place[1] and place[1] not in values:
+            return place[0]
         found = values[place[1]]
-        return urllib.parse.quote(found, safe="") if in_url else found
+        is_path = place[1].startswith("response.") and "?" not in text[: place.start()]
+        return urllib.parse.quote(found, safe="/" if is_path else "") if in_url else found
 
-    return _PLACE.sub(value, text)
+    return (_URL_PLACE if in_url else _PLACE).sub(value, text)
+
+
+def places_in(url: str, prefix: str) -> list[str]:
+    """What follows a prefix such as `secret.` in the placeholders of a URL, without repeats."""
+    places = dict.fromkeys(_URL_PLACE.findall(url))
+    return [place.removeprefix(prefix) for place in places if place.startswith(prefix)]
 
 
 def with_params(

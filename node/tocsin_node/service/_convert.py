@@ -7,6 +7,7 @@ from datetime import timedelta
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin._display import excerpt
+from tocsin._urls import error_without_paths
 from tocsin.params import text_of
 from tocsin.v1 import calendar_pb2, job_pb2, queue_pb2, run_pb2, worker_pb2
 from tocsin_node.admission.enums import to_proto
@@ -382,7 +383,9 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.max_attempts = stored.max_attempts
     proto.fencing_token = stored.token
     proto.error_kind = stored.error_kind
-    proto.error_message = excerpt(stored.error_message, ERROR_CHARS_MAX)
+    # Events leave the cluster, and any worker's error can quote a URL with a key.
+    message = excerpt(stored.error_message, ERROR_CHARS_MAX)
+    proto.error_message = error_without_paths(message) if stored.run else message
     proto.failure_streak = stored.streak
     proto.failed_parts.extend(stored.failed_parts)
     proto.failed_part_count = stored.failed_part_count

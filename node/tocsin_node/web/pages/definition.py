@@ -23,6 +23,10 @@ from tocsin_node.service import _convert
 _WORK = ("command", "args", "http", "payload")
 _SHOWN_ELSEWHERE = ("schedules", "after", "needs", "description", "labels", "exclude", "params")
 _ALWAYS_SHOWN = ("handler", "queue")
+_HTTP_TEXTS = (
+    *("expect_text", "expect_json", "poll_until", "poll_fail"),
+    *("poll_url_json", "poll_url_header", "poll_url"),
+)
 _HTTP_SETTINGS = {
     "expected_status": "expected_status",
     "retryable_status": "retryable_status",
@@ -129,9 +133,11 @@ def _add_request(shown: Definition, request: HttpPayload) -> None:
     head += [f"{name}: (secret {secret})" for name, secret in request.secret_headers.items()]
     shown.work = ["\n".join(head), *([request.body] if request.body else [])]
     shown.settings |= {f"oauth2_{key}": value for key, value in request.oauth2.items()}
-    for name in ("expect_text", "expect_json", "poll_until", "poll_fail", "poll_url_json"):
+    for name in _HTTP_TEXTS:
         if value := getattr(request, name):
             shown.settings[name] = str(value)
+    if request.trusted_origins:
+        shown.settings["trusted_origins"] = _listed(request.trusted_origins)
     if request.poll_interval_s:
         shown.settings["poll_interval"] = f"{request.poll_interval_s:g}s"
     for field in fields(request):
