@@ -22,7 +22,7 @@ _ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
 _SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
 # Saves decoding most payloads.
 _MAY_BE_NEWER = re.compile(rb'"shebang"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[67]')
-_EXAMINED_CHARS_MAX = 16 * 1024
+EXAMINED_CHARS_MAX = 16 * 1024  # of a command, for warnings
 
 
 def interpreter(command: str) -> list[str]:
@@ -60,6 +60,16 @@ def read(payload: bytes) -> dict[str, Any] | None:
     return found if isinstance(shell, str) and shell.strip() else None
 
 
+def is_script(members: dict[str, Any], *, is_edit: bool) -> bool:
+    """Whether a payload asks for its `#!` line to count.
+
+    Args:
+        is_edit: the job was read from the cluster, so a payload without `shell` may be an old one.
+    """
+    is_open = not is_edit and not members.keys() & {"shell", "shebang"}
+    return (is_open or members.get("shebang") is True) and bool(interpreter(members["command"]))
+
+
 def newer_key(payload: bytes) -> str:
     """What a payload has that a worker before 0.6.0 cannot run, if anything."""
     members = read(payload) if _MAY_BE_NEWER.search(payload) else None
@@ -85,7 +95,7 @@ def ignores_line(members: dict[str, Any]) -> bool:
 
 def continues_after_errors(members: dict[str, Any]) -> bool:
     """Whether a shell gets several lines, and nothing tells it to stop at one that fails."""
-    words, text = _words(members), members["command"][:_EXAMINED_CHARS_MAX]
+    words, text = _words(members), members["command"][:EXAMINED_CHARS_MAX]
     if not _SHELLS.fullmatch(_name(program(words))):
         return False
     if any(map(_ERREXIT.search, (*words, *_SET.findall(text)))) or "set +e" in text:

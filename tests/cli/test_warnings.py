@@ -283,3 +283,15 @@ async def test_the_pipeline_guide_processes_every_hour_after_a_pause(team):
     for job, count in {"ingest": 50, "orders": 2, "visits": 2, "report": 2}.items():
         runs = [run async for run in team.client.list_runs(f"default/{job}")]
         assert [run.covers_count for run in runs] == [1] * count
+
+
+async def test_apply_job_warns_of_a_bare_name_that_could_mean_two_jobs(team):
+    async def found(after):
+        return (await team.client.apply_job("billing/b", handler="work", after=after)).job.warnings
+
+    await team.create("a")
+    assert not await found("a")
+    await team.create("billing/a")
+    assert await found("a") == ("it runs after default/a, not billing/a; write the full name",)
+    assert not await found("default/a")
+    assert not await found("billing/a")

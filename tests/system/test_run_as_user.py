@@ -49,3 +49,7 @@ def test_the_directory_is_entered_with_the_users_permissions(policy, tmp_path):
 def test_the_users_processes_can_be_stopped(policy):
     command = "setsid sleep 99 >/dev/null 2>&1 & echo $!"
     assert not exists(int(run(command, background="kill", user="nobody", policy=policy)["output"]))
+
+
+def test_the_user_can_read_its_script(policy):
+    assert run("#!/bin/bash\nid -un", user="nobody", policy=policy)["output"] == "nobody\n"

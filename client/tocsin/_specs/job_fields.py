@@ -131,7 +131,13 @@ SCHEDULE_FIELDS = (
 # Combined into `Job.handler` and `Job.payload`.
 WORK_FIELDS = (
     Field("command", Text("COMMAND"), "Shell command, run by `tocsin worker shell`."),
-    Field("shell", Text("PATH"), "Shell for --command.", default="/bin/sh", requires="command"),
+    Field(
+        "shell",
+        Text("PATH"),
+        "Shell for --command, with any options, such as `/bin/bash -eo pipefail`.",
+        default="the #! line, or /bin/sh",
+        requires="command",
+    ),
     Field("env", Pairs("NAME=VALUE"), "Environment variable for --command.", requires="command"),
     Field(
         "cwd",

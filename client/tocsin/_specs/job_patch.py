@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from tocsin._scripts import DEFAULT_SHELL, interpreter
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
 from tocsin._specs.job_fields import (
@@ -170,6 +171,8 @@ class Patch:
                         value = value.total_seconds()
                     if value is not None:
                         parts[key] = value.upper() if key == "method" else value
+                if way == "command" and self._named & {"command", "shell"}:
+                    self._choose_interpreter(parts)
                 payload = payload_type.from_json_bytes(json.dumps(parts).encode())
             except ValueError as error:
                 raise SpecError(str(error)) from error
@@ -185,6 +188,11 @@ class Patch:
             job.name, _UNSET | kept | {each.key: self._value(each, None) for each in named}
         )
         return replace(job, handler=built.handler, payload=built.payload)
+
+    def _choose_interpreter(self, parts: dict[str, Any]) -> None:
+        """A stored payload cannot tell the default shell from a chosen /bin/sh."""
+        has_shell = "shell" in self._given or parts.get("shell", DEFAULT_SHELL) != DEFAULT_SHELL
+        parts["shebang"] = not has_shell and bool(interpreter(parts.get("command", "")))
 
 
 def _options_of(schedule: Schedule) -> dict[str, Any]:

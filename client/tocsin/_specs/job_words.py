@@ -15,6 +15,7 @@ from typing import Any
 
 import yaml
 
+from tocsin._scripts import interpreter
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
 from tocsin._specs.times import shown_duration, shown_instant
@@ -150,9 +151,11 @@ def _work(job: Job) -> Mapping[str, Any]:
         except ShellPayloadError:
             shell = None  # not a valid shell payload, so show it unparsed
         if shell is not None and shell.stdin is None:
+            # Without `shell`, a `#!` line would count when the job is applied again.
+            overrides = not shell.shebang and interpreter(shell.command)
             said = {
                 "command": shell.command,
-                "shell": "" if shell.shell == DEFAULT_SHELL else shell.shell,
+                "shell": shell.shell if shell.shell != DEFAULT_SHELL or overrides else "",
                 "env": dict(shell.env),
                 "cwd": shell.cwd,
                 "secret_env": dict(shell.secret_env),

@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
+from google.protobuf.message import Message
+
 from tocsin import _convert
 from tocsin._convert.common import to_enum
 from tocsin._convert.params import default_args, put_input, put_key, to_only
@@ -24,6 +26,7 @@ from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
+from tocsin.client._script_requests import settle
 from tocsin.client._trigger_stream import TIMERS_SCHEMA, Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, is_timer, trigger_all
 from tocsin.errors import Conflict, InvalidArgument, SyncError
@@ -79,8 +82,9 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
-        await self._require_fields(request)
+        warnings = await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
+        response.job.warnings.extend(warnings)
         return _convert.from_job(response.job)
 
     async def apply_job(
@@ -136,8 +140,9 @@ class JobCalls(RunCalls):
             related=map(_convert.to_job, related),
             keep_paused_times=keep_paused_times,
         )
-        await self._require_fields(request)
+        warnings = await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
+        response.job.warnings.extend(warnings)
         if wanted is not job:
             response.job.warnings.extend(wanted.warnings)
         return _convert.from_update(response)
@@ -248,7 +253,8 @@ class JobCalls(RunCalls):
         try:
             for number, batch in enumerate(_batches(jobs)):
                 batch.keep_paused_times = keep_paused_times
-                await self._require_fields(batch)
+                if (warnings := await self._prepare(batch)) and check is not False:
+                    log.warning("a job is a script: %s", *warnings)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))
                 if len(calls) >= BATCHES_MAX:
@@ -267,6 +273,12 @@ class JobCalls(RunCalls):
                 "%d of %d jobs were refused, such as %s", len(refused), len(results), messages[0]
             )
         return results
+
+    async def _prepare(self, request: Message) -> list[str]:
+        """Fits a request that stores jobs to the cluster's schema. Returns warnings."""
+        warnings = await settle(request, lambda schema: self._require_schema(schema, "a #! line"))
+        await self._require_fields(request)
+        return warnings
 
     async def _apply_batch(self, batch: job_pb2.ApplyJobsRequest) -> list[JobResult]:
         """Sends a batch by column if the leader supports that, and else as one message per job."""

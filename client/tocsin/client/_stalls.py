@@ -28,6 +28,7 @@ class StallCalls(ServiceCalls):
         notifications: bool = False,
         undone: bool = False,
         short_leases: bool = False,
+        ignored_shebangs: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -38,6 +39,7 @@ class StallCalls(ServiceCalls):
             undone: Instead, list the jobs with an `unrepaired_count` or a `dropped_run_count`.
             short_leases: Instead, list the jobs that have run for 5 minutes or more and have a
                 lease under 5 minutes. A brief outage of the cluster would stop their attempts.
+            ignored_shebangs: Instead, list the shell jobs whose `#!` line is ignored.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -50,6 +52,7 @@ class StallCalls(ServiceCalls):
             notifications=notifications,
             undone=undone,
             short_leases=short_leases,
+            ignored_shebangs=ignored_shebangs,
         )
         for _ in range(SCAN_TRIES):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
@@ -58,6 +61,7 @@ class StallCalls(ServiceCalls):
                 kinds: tuple[str, ...] = (
                     UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
                 )
+                kinds = ("ignored_shebang",) if ignored_shebangs else kinds
                 kinds = ("short_lease",) if short_leases else kinds
                 own = (g for g in found.groups if not kinds or g.stall.kind in kinds)
                 return [_convert.read(StallGroup, group) for group in own]

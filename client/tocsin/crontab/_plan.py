@@ -23,6 +23,8 @@ DIFFERENCES_FROM_CRON = (
     "A command runs on a shell worker's host, as the worker's user unless the plan names one.",
     "Variables in /etc/environment are not set, though cron often loads them; copy those that "
     "commands need into the crontab.",
+    "A command sees the time zone of the worker's host, not the schedule's; if they differ, set TZ "
+    "in the crontab, or set it for the worker and run `tocsin worker shell --pass-env TZ`.",
     "A command is stopped if most nodes are down for longer than its lease (30s by default); for "
     "long commands, pass a --lease longer than the outage they must survive, such as 10m.",
 )

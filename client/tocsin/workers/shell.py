@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import os
 import shutil
 import signal
@@ -36,6 +37,8 @@ from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadErro
 
 __all__ = ["ShellPolicy", "create_shell_worker", "run_shell"]
 
+log = logging.getLogger("tocsin.worker")
+
 KILL_GRACE = 5.0  # seconds from SIGTERM to SIGKILL
 ERROR_TAIL_BYTES = 2048  # output bytes shown with an error
 
@@ -64,6 +67,9 @@ def create_shell_worker(
         ValueError: a variable name is invalid, or this process cannot switch to one of the users.
     """
     policy = ShellPolicy(pass_env=pass_env, allow_users=allow_users, secrets=Secrets(secrets_dir))
+    zone = os.environ.get("TZ", "")
+    if zone not in ("", "UTC", "Etc/UTC") and "TZ" not in policy.inherited(None):
+        log.warning("commands do not inherit TZ=%s; to pass it on, use --pass-env TZ", zone)
     worker = Worker(
         endpoints,
         queues=queues,

@@ -114,6 +114,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
             stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
             undone = client.list_stalls(undone=True)
             exposed = client.list_stalls(short_leases=True)
+            scripts = client.list_stalls(ignored_shebangs=True)
         except ApiError as error:
             yield from _checks.queues(found, workers, (), returning=returning)
             yield from _checks.hosts(workers)
@@ -125,6 +126,7 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
     yield from _checks.stalls(stalls, queues)
     yield from _checks.job_warnings("notifications", unheard)
     yield from _checks.job_warnings("leases", exposed)
+    yield from _checks.job_warnings("scripts", scripts)
     yield from _checks.undone(undone)
 
 

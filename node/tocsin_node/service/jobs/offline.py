@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
+from tocsin import _scripts
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
@@ -37,6 +39,9 @@ def warnings(
     """The warnings that a cluster without jobs would give for a valid job."""
     faults, config = Violations(), config or _default_config()
     name = admission.job_name(job.name, "job.name", faults)
+    members = _scripts.read(job.payload) if job.handler == _scripts.HANDLER else None
+    if members and _scripts.is_script(members, is_edit=False):  # as a client would send it
+        job.payload = json.dumps(members | {"shebang": True}).encode()
     others = read_related(related, faults, config)
     review = Review(State(), others, lambda _: True, now_ms, knows_stored=False)
     return review.warnings(name, job, admission.job_spec(job, faults, config))

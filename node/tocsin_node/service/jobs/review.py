@@ -9,6 +9,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
+from tocsin import _scripts
 from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
 from tocsin.v1 import job_pb2
@@ -19,6 +20,7 @@ from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     ALARM_EVENTS,
     DAY_MS,
+    DEFAULT_NAMESPACE,
     JobSpec,
     Need,
     Notify,
@@ -32,6 +34,7 @@ from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
 from tocsin_node.schedule import BadSchedule
+from tocsin_node.service.jobs import script_review
 
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
@@ -85,7 +88,9 @@ class Review:
         stored = self.state.job(name)
         before = None if stored is None else stored.template
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
-        found += _of_payload(written)
+        found += (*_of_payload(written), *self._of_bare_names(name, written))
+        has_shebangs = self.state.schema >= _scripts.SCHEMA or not self.knows_stored
+        found += script_review.warnings(spec, stored and stored.spec, has_shebangs=has_shebangs)
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_waiting_runs(name, spec)
         if spec.notify is not None and self.knows_stored:
@@ -103,6 +108,13 @@ class Review:
             return self.related[name]
         job = self.state.job(name) if self.sees(name) else None
         return None if job is None else job.spec
+
+    def _of_bare_names(self, name: str, written: job_pb2.Job) -> Iterator[str]:
+        """A bare name in `after` means a job in `default`, unlike one in `needs`."""
+        for bare in (each.job for each in written.after if "/" not in each.job):
+            own, default = f"{namespace_of(name)}/{bare}", f"{DEFAULT_NAMESPACE}/{bare}"
+            if own not in (name, default) and self._spec(own) and self._spec(default):
+                yield f"it runs after {default}, not {own}; write the full name"
 
     def _of_subscription(self, name: str, notify: Notify) -> Iterator[str]:
         if notify.all_namespaces or ALARM_EVENTS.issuperset(notify.events):

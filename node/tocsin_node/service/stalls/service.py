@@ -25,9 +25,9 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
-from tocsin_node.service.stalls import undone
+from tocsin_node.service.stalls import shebangs, short_leases, undone
 from tocsin_node.service.stalls.short_leases import ShortLeases
-from tocsin_node.service.stalls.survey import StallScan
+from tocsin_node.service.stalls.survey import StallScan, batches, by_namespace
 from tocsin_node.service.stalls.unheard import UnheardScan
 from tocsin_node.service.stalls.updates import Update
 
@@ -68,8 +68,16 @@ class Stalls(ServiceBase):
 
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
-            if request.short_leases:
-                return await self._short_leases.scan(caller, namespace, self._slices.begin())
+            if request.short_leases or request.ignored_shebangs:
+                pace = self._slices.begin()
+                if request.short_leases:
+                    found = self._short_leases.exposed(pace), short_leases.stall
+                else:
+                    names = batches(self._names())
+                    found = shebangs.ignored(self._replica.state, names, pace), shebangs.stall
+                response = await by_namespace(*found, caller, namespace, pace)
+                _convert.put_time(response.scan_time, now_ms)
+                return response
             if request.undone:
                 pace = self._slices.begin()
                 return await undone.scan(self._replica.state, now_ms, caller, namespace, pace)
@@ -86,7 +94,7 @@ class Stalls(ServiceBase):
             return survey.response()
 
         options = request.stale_ok, request.notifications, request.undone, request.short_leases
-        key = namespace, caller.roles, caller.closed, options
+        key = namespace, caller.roles, caller.closed, options, request.ignored_shebangs
         return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
 
     async def DismissFailures(  # noqa: N802

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.model import Run
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.kinds import EXAMPLES
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
-from tocsin_node.service._convert import put_time
-from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
 
 SAFE_LEASE_MS = 300_000
 LONG_ATTEMPT_MS = 300_000  # a shorter attempt is cheap to repeat, and unlikely to meet an outage
@@ -27,28 +23,11 @@ class ShortLeases:
         replica.derive(self._rebuild)
         replica.subscribe(self._on_changes)
 
-    async def scan(
-        self, caller: Caller, namespace: str, pace: TimeSlice
-    ) -> job_pb2.ListStallsResponse:
-        state, response = self._replica.state, job_pb2.ListStallsResponse()
-        groups: dict[str, Group] = {}
+    async def exposed(self, pace: TimeSlice) -> AsyncIterator[str]:
         async for part in pace.parts(list(self._runs)):
             for name in part:
-                is_covered = namespace in ("", namespace_of(name)) and caller.sees_counts(name)
-                if not (is_covered and self._is_exposed(state, name)):
-                    continue
-                subject = namespace_of(name) if caller.sees(name) else ""
-                group = groups[subject] = groups.get(subject) or _group(subject)
-                group.job_count += 1
-                response.job_count += 1
-                if subject:
-                    group.jobs[:] = sorted([*group.jobs, name])[:EXAMPLES]
-        largest: list[Group] = []
-        async for some in pace.parts(groups.values()):
-            largest = sorted(largest + some, key=order)[:GROUPS_SHOWN]
-        response.groups.extend(largest)
-        put_time(response.scan_time, self._replica.clock.now_ms())
-        return response
+                if self._is_exposed(self._replica.state, name):
+                    yield name
 
     def _is_exposed(self, state: State, name: str) -> bool:
         job = state.job(name)
@@ -83,10 +62,8 @@ def _long_runs(runs: Iterable[Run]) -> dict[str, str]:
     return found
 
 
-def _group(namespace: str) -> Group:
+def stall(namespace: str) -> job_pb2.Stall:
     where = f" in {namespace}" if namespace else ""
     message = f"a brief outage of the cluster would stop long jobs{where} that have a short lease"
     fix = "tocsin job update JOB --lease 10m"
-    return Group(
-        stall=job_pb2.Stall(kind="short_lease", subject=namespace, message=message, fix=fix)
-    )
+    return job_pb2.Stall(kind="short_lease", subject=namespace, message=message, fix=fix)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from heapq import nsmallest
 from itertools import islice
 
@@ -13,6 +13,7 @@ from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
 from tocsin_node.leader.stalls.suspects import Seen, suspects
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.access.caller import Caller
@@ -30,11 +31,35 @@ def order(group: Group) -> tuple[int, int, str]:
     return -group.job_count, -group.stall.run_count, group.stall.message
 
 
-def _batches(names: SortedNames) -> Iterator[list[str]]:
+def batches(names: SortedNames) -> Iterator[list[str]]:
     last = ""
     while batch := names.after(last, most=NAMES_PER_STEP):
         yield batch
         last = batch[-1]
+
+
+async def by_namespace(
+    names: AsyncIterator[str],
+    stall: Callable[[str], job_pb2.Stall],
+    caller: Caller,
+    namespace: str,
+    pace: TimeSlice,
+) -> job_pb2.ListStallsResponse:
+    """Groups jobs that have the same problem. Those that the caller cannot see share a group."""
+    response, groups = job_pb2.ListStallsResponse(), dict[str, Group]()
+    async for name in names:
+        if namespace in ("", namespace_of(name)) and caller.sees_counts(name):
+            subject = namespace_of(name) if caller.sees(name) else ""
+            group = groups[subject] = groups.get(subject) or Group(stall=stall(subject))
+            group.job_count += 1
+            response.job_count += 1
+            if subject:
+                group.jobs[:] = sorted([*group.jobs, name])[:EXAMPLES]
+    largest: list[Group] = []
+    async for some in pace.parts(groups.values()):
+        largest = sorted(largest + some, key=order)[:GROUPS_SHOWN]
+    response.groups.extend(largest)
+    return response
 
 
 class StallScan:
@@ -59,7 +84,7 @@ class StallScan:
         """
         yield from self._add_pauses()
         done = Seen()
-        for name in suspects(self._state, _batches(names)):
+        for name in suspects(self._state, batches(names)):
             if name is not None and self._covers(name) and done.add(name):
                 job = self._state.job(name)
                 stalls = self._diagnosis.of(job) if job is not None else []

@@ -1,0 +1,47 @@
+"""Finds likely mistakes in a shell job's command, for `Job.warnings`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from tocsin import _scripts
+from tocsin_node.core.model import JobSpec, ScheduleKind
+
+_CALLS_DATE = re.compile(r"(?:^|[(`;&|])[ \t]{0,8}(?:/usr)?(?:/bin/)?date\b(?! +(-u|--utc))", re.M)
+
+
+def warnings(spec: JobSpec, before: JobSpec | None, *, has_shebangs: bool) -> Iterator[str]:
+    """Compares a definition with the stored one. Both must have their payloads.
+
+    Args:
+        has_shebangs: whether the cluster's schema lets a `#!` line count.
+    """
+    if spec.handler != _scripts.HANDLER or (members := _scripts.read(spec.payload)) is None:
+        return
+    is_new = before is None or before.payload != spec.payload
+    if is_new and before is not None and members.get("shebang"):
+        old = _scripts.read(before.payload)
+        if old is not None and not old.get("shebang"):
+            yield (
+                "its #! line now chooses the interpreter, so its runs need a worker of 0.6.0 or "
+                "later that has that program; to keep the earlier behaviour, set shell"
+            )
+    if _scripts.ignores_line(members):
+        if has_shebangs:
+            yield (
+                "its #! line is ignored, because it is stored with a shell; apply it without "
+                "shell, from a client of 0.6.0 or later"
+            )
+    elif _scripts.continues_after_errors(members):
+        yield (
+            "its command has several lines and continues after one fails, so the run can still "
+            "succeed; put set -e before the first command, or set +e if that is intended"
+        )
+    zones = {each.time_zone for each in spec.schedules if each.kind is ScheduleKind.CRON} - {"UTC"}
+    names_zone = re.search(rb'\bTZ["=]', spec.payload) if is_new and zones else True
+    if not names_zone and _CALLS_DATE.search(members["command"], 0, _scripts.EXAMINED_CHARS_MAX):
+        yield (
+            f"its schedule is in {min(zones)}, but date uses the zone of the worker's host; if "
+            f"that differs, set the variable TZ={min(zones)} for the job"
+        )

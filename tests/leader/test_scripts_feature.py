@@ -1,0 +1,48 @@
+"""Older workers and leaders are given no script, and no shell with options."""
+
+import asyncio
+
+import pytest
+
+from tests.leader.test_http_feature import requests
+from tests.support.leader import JOB, Node, virtual
+from tocsin._newer_fields import newest_field
+from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.leader.dispatch import features
+
+SCRIPT = "#!/bin/bash\ntrue"
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_newer"),
+    [
+        ({"command": SCRIPT}, True),
+        ({"command": "true", "shell": "/bin/bash -e"}, True),
+        ({"command": "true", "shell": "/usr/bin/env bash"}, True),
+        ({"command": SCRIPT, "shell": "/bin/sh"}, False),
+        ({"command": "#!/bin/sh\ntrue"}, False),
+        ({"command": "true", "shell": "/my tools/sh", "env": {"shebang": "1"}}, False),
+    ],
+)
+def test_which_payloads_need_the_feature_and_schema_9(keys, is_newer):
+    payload = ShellPayload(**keys).to_json_bytes()
+    assert features.of_payload("shell", payload) == ("scripts",) * is_newer
+    assert {bool(newest_field(each, 8)) for each in requests("shell", payload)} == {is_newer}
+
+
+@virtual
+async def test_a_script_waits_for_a_worker_with_the_feature():
+    async with Node() as node:
+        await node.create(handler="shell", payload=ShellPayload(SCRIPT).to_json_bytes())
+        old, new = node.worker(slots=5), node.worker(worker_id="new", slots=5)
+        old.hello.handlers[:] = new.hello.handlers[:] = ["shell"]
+        new.hello.features.append("scripts")
+        await old.greet()
+        await asyncio.sleep(1)
+        placement, sessions = node.dispatcher._placement, node.dispatcher.sessions
+        assert placement.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", None)]) == []
+        run = await node.trigger()
+        await asyncio.sleep(1)
+        assert node.dispatcher.explain(node.run(run)).endswith("supports scripts; upgrade one")
+        await new.greet()
+        assert await new.take_runs(1) == [run]

@@ -1,0 +1,56 @@
+"""Scripts over HTTP, under a held schema, and in `tocsin doctor`."""
+
+import base64
+import json
+from dataclasses import replace
+
+from tests.cli.test_login import run
+from tests.cli.test_scripts import OLD, RAW, SCRIPT, store_as_an_older_client
+from tests.support import api
+from tests.support import web_cluster as support
+from tests.web.test_job_json import call
+
+MESSAGE = {"name": "b", "handler": "shell", "payload": base64.b64encode(RAW.payload).decode()}
+
+
+async def test_the_line_counts_over_http(tmp_path):
+    async with support.web_cluster(tmp_path, secured=True) as site:
+        await call(site, "CreateJob", {"job": "a", "command": SCRIPT})
+        await call(site, "CreateJob", {"job": MESSAGE})
+        await call(site, "ApplyJobs", {"jobs": [MESSAGE | {"name": "c"}]})
+        found = [json.loads(job.payload)["shebang"] async for job in site.client.list_jobs()]
+        assert found == [True] * 3
+
+
+async def test_a_held_schema_stores_the_earlier_form_and_says_so(tmp_path, monkeypatch):
+    parse = support.parse
+    monkeypatch.setattr(support, "parse", lambda *a, **k: replace(parse(*a, **k), held_schema=8))
+    monkeypatch.setattr(api.ServerCluster, "upgraded", api.ServerCluster.leader)
+    async with support.web_cluster(tmp_path) as site:
+        job = (await site.client.apply_job("a", command=SCRIPT)).job
+        other = (await call(site, "CreateJob", {"job": MESSAGE}))["job"]
+        assert (job.payload, other["payload"]) == (OLD, MESSAGE["payload"])
+        for found in job.warnings, other["warnings"]:
+            assert ["upgrade to 0.6.0 is not complete" in each for each in found] == [True]
+        await site.client.finalize_upgrade()
+        applied = await site.client.apply_job("a", command=SCRIPT)
+        assert json.loads(applied.job.payload)["shebang"]
+
+
+async def test_doctor_names_the_jobs_whose_line_is_ignored(tmp_path):
+    async with support.web_cluster(tmp_path, secured=True, web=False) as site:
+        admin = "--credentials", site.teams.cluster.admin_file
+
+        async def findings():
+            found = json.loads((await run("doctor", "-o", "json", *admin)).stdout)["findings"]
+            return [each for each in found if each["check"] == "scripts"]
+
+        await store_as_an_older_client(site.client, name="red/old", queue="red")
+        await site.client.apply_job("red/new", command=SCRIPT, queue="red")
+        (finding,) = await findings()
+        assert (finding["level"], finding["message"][-9:]) == ("warning", "(red/old)")
+        counted = await (await site.teams.user("monitor")).call("ListStalls", ignored_shebangs=True)
+        assert [(each.job_count, list(each.jobs)) for each in counted.groups] == [(1, [])]
+        fix = finding["fix"].partition("run: tocsin ")[2].replace("JOB", "red/old")
+        await run(*fix.split(), *admin)
+        assert await findings() == []
