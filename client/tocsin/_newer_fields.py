@@ -63,6 +63,10 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "UpdateJobRequest": ("keep_paused_times",),
         "ApplyJobsRequest": ("keep_paused_times",),
     },
+    9: {
+        "RestoredJob": ("plain_pause", "resume_time"),
+        "TriggerJobsRequest.Trigger": ("restored",),
+    },
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

@@ -16,7 +16,7 @@ EXEMPT = {
         Job.paused_by Job.skipped_from_time Job.skipped_to_time Queue.paused_by
         Queue.earlier_resume_time Queue.earlier_pause_note
         Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
-        Stall.blocked_by
+        Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count
         Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
         Job.first_unrepaired_time Job.last_unrepaired_time
         Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count
@@ -57,6 +57,7 @@ EXEMPT = {
     "a prune works on an older cluster, and its plan counts the runs that it erases": """
         DeleteJobRequest.keep_archived_runs
     """,
+    "an older cluster retries those runs anyway": "RetryRunsRequest.include_cancelled_keys",
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
         RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline

@@ -405,6 +405,8 @@ class Job(_message.Message):
     HELD_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    SKIPPED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    SKIPPED_TIMER_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
@@ -539,6 +541,12 @@ class Job(_message.Message):
     """Output only. The number of held runs that a resume would release, counted up to 2,000. Only
     GetJob and PauseJob set it.
     """
+    skipped_run_count: _builtins.int
+    """Output only. The number of held runs that the request cancelled. Only ResumeJob with `skip` sets
+    it, from release 0.6.0.
+    """
+    skipped_timer_count: _builtins.int
+    """Output only. How many of `skipped_run_count` were timers that had come due."""
     catchup_count: _builtins.int
     """Output only. The number of occurrences from the pause that a resume would make due now. Only
     GetJob sets it.
@@ -813,6 +821,8 @@ class Job(_message.Message):
         held: _builtins.bool = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         held_run_count: _builtins.int = ...,
+        skipped_run_count: _builtins.int | None = ...,
+        skipped_timer_count: _builtins.int = ...,
         catchup_count: _builtins.int = ...,
         catchup_run_count: _builtins.int = ...,
         silent: _builtins.bool = ...,
@@ -822,13 +832,18 @@ class Job(_message.Message):
         params: _abc.Iterable[Global___Param] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "first_unrepaired_time", b"first_unrepaired_time", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "first_unrepaired_time", b"first_unrepaired_time", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "first_unrepaired_time", b"first_unrepaired_time", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "first_unrepaired_time", b"first_unrepaired_time", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
+    _WhichOneofReturnType__skipped_run_count: _TypeAlias = _typing.Literal["skipped_run_count"]  # noqa: Y015
+    _WhichOneofArgType__skipped_run_count: _TypeAlias = _typing.Literal["_skipped_run_count", b"_skipped_run_count"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__priority) -> _WhichOneofReturnType__priority | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__skipped_run_count) -> _WhichOneofReturnType__skipped_run_count | None: ...
 
 Global___Job: _TypeAlias = Job  # noqa: Y015
 
@@ -1636,17 +1651,25 @@ class RestoredJob(_message.Message):
     OCCURRENCE_RUN_COUNT_FIELD_NUMBER: _builtins.int
     PAUSED_BY_FIELD_NUMBER: _builtins.int
     PAUSE_NOTE_FIELD_NUMBER: _builtins.int
+    PLAIN_PAUSE_FIELD_NUMBER: _builtins.int
+    RESUME_TIME_FIELD_NUMBER: _builtins.int
     occurrence_run_count: _builtins.int
     """The occurrences that have counted toward `max_runs`, 0 to 2^53. Default: 0."""
     paused_by: _queue_pb2.PauseCause.ValueType
     """The cause of its pause. Default: RESTORE."""
     pause_note: _builtins.str
     """The note of its pause, cut to 256 characters. Default: `restored from a backup`."""
+    plain_pause: _builtins.bool
+    """Its pause stops only the schedule. Needs command schema 9. Default: the job is held."""
     @_builtins.property
     def anchor_time(self) -> _timestamp_pb2.Timestamp:
         """Required. When it was first created, from which its intervals count. Not in the future. The
         results of its times since then are unknown.
         """
+
+    @_builtins.property
+    def resume_time(self) -> _timestamp_pb2.Timestamp:
+        """When its pause ends; a past time ends it at once. Needs command schema 9. Default: never."""
 
     def __init__(
         self,
@@ -1655,10 +1678,12 @@ class RestoredJob(_message.Message):
         occurrence_run_count: _builtins.int = ...,
         paused_by: _queue_pb2.PauseCause.ValueType = ...,
         pause_note: _builtins.str = ...,
+        plain_pause: _builtins.bool = ...,
+        resume_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time", "resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time", "occurrence_run_count", b"occurrence_run_count", "pause_note", b"pause_note", "paused_by", b"paused_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anchor_time", b"anchor_time", "occurrence_run_count", b"occurrence_run_count", "pause_note", b"pause_note", "paused_by", b"paused_by", "plain_pause", b"plain_pause", "resume_time", b"resume_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3616,6 +3641,7 @@ class TriggerJobsRequest(_message.Message):
         ONLY_FIELD_NUMBER: _builtins.int
         KEY_FIELD_NUMBER: _builtins.int
         KEEP_EXISTING_FIELD_NUMBER: _builtins.int
+        RESTORED_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -3658,6 +3684,10 @@ class TriggerJobsRequest(_message.Message):
         def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
             """The parts or hosts to run, as in `TriggerJobRequest`. Needs command schema 8."""
 
+        @_builtins.property
+        def restored(self) -> Global___TriggerJobsRequest.RestoredTimer:
+            """Set for a timer that comes back from a backup. Needs command schema 9."""
+
         def __init__(
             self,
             *,
@@ -3675,10 +3705,11 @@ class TriggerJobsRequest(_message.Message):
             only: _abc.Iterable[_builtins.str] | None = ...,
             key: _builtins.str | None = ...,
             keep_existing: _builtins.bool = ...,
+            restored: Global___TriggerJobsRequest.RestoredTimer | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3692,6 +3723,32 @@ class TriggerJobsRequest(_message.Message):
         def WhichOneof(self, oneof_group: _WhichOneofArgType__payload_override) -> _WhichOneofReturnType__payload_override | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType_when) -> _WhichOneofReturnType_when | None: ...
+
+    @_typing.final
+    class RestoredTimer(_message.Message):
+        """The trigger is rejected as KEY_USED if the job has used or cancelled its key, or, without a key,
+        has had its run. It is rejected as KEY_UNKNOWN if the job no longer knows that.
+        """
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+        IF_UNKNOWN_FIELD_NUMBER: _builtins.int
+        validate_only: _builtins.bool
+        """Only check the key. The result has no run. Default: false."""
+        if_unknown: _builtins.bool
+        """Set the timer instead of rejecting it as KEY_UNKNOWN. Default: false."""
+        def __init__(
+            self,
+            *,
+            validate_only: _builtins.bool = ...,
+            if_unknown: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["if_unknown", b"if_unknown", "validate_only", b"validate_only"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     TRIGGERS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int

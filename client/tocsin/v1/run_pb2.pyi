@@ -478,6 +478,7 @@ class Run(_message.Message):
     SUPERSEDED_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
+    KEY_CANCELLED_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
     BEFORE_RESTORE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -567,6 +568,8 @@ class Run(_message.Message):
     """Only triggers set it. The key had this waiting run, and the request replaced its time and input."""
     kept: _builtins.bool
     """Only triggers set it. The key had this waiting run, and `keep_existing` left it unchanged."""
+    key_cancelled: _builtins.bool
+    """It is its key's newest run, and CancelByKey was called for that key. A retry by filter skips it."""
     archived: _builtins.bool
     """It is no longer in memory, and was read from the archive. It cannot be retried."""
     before_restore: _builtins.bool
@@ -686,12 +689,13 @@ class Run(_message.Message):
         superseded: _builtins.bool = ...,
         replaced: _builtins.bool = ...,
         kept: _builtins.bool = ...,
+        key_cancelled: _builtins.bool = ...,
         archived: _builtins.bool = ...,
         before_restore: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1341,6 +1345,7 @@ class RetryRunsRequest(_message.Message):
     CURRENT_DEFINITION_FIELD_NUMBER: _builtins.int
     IGNORE_NEEDS_FIELD_NUMBER: _builtins.int
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
+    INCLUDE_CANCELLED_KEYS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect. Optional with `validate_only`.
@@ -1366,6 +1371,8 @@ class RetryRunsRequest(_message.Message):
     """Also retry the runs that failed as `upstream-unmet` and need the named ones, directly or not,
     where the caller is an operator.
     """
+    include_cancelled_keys: _builtins.bool
+    """With `filter`, also retry the runs that are `key_cancelled`. Default: they are skipped."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 run names. Leave empty to use `filter`."""
@@ -1381,10 +1388,11 @@ class RetryRunsRequest(_message.Message):
         current_definition: _builtins.bool = ...,
         ignore_needs: _builtins.bool = ...,
         downstream: _builtins.bool = ...,
+        include_cancelled_keys: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "downstream", b"downstream", "filter", b"filter", "ignore_needs", b"ignore_needs", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "downstream", b"downstream", "filter", b"filter", "ignore_needs", b"ignore_needs", "include_cancelled_keys", b"include_cancelled_keys", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1402,6 +1410,7 @@ class RetryRunsResponse(_message.Message):
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
     DROPPED_COUNT_FIELD_NUMBER: _builtins.int
     SUPERSEDED_COUNT_FIELD_NUMBER: _builtins.int
+    CANCELLED_KEY_COUNT_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
@@ -1416,6 +1425,8 @@ class RetryRunsResponse(_message.Message):
     """For a filter, the matching runs that were skipped because they are `superseded`. They are not in
     `matched_count`. Set once `in_progress` is false.
     """
+    cancelled_key_count: _builtins.int
+    """Like `superseded_count`, for the runs that were skipped because they are `key_cancelled`."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
         """One result per name, in request order. Empty for a filter."""
@@ -1439,10 +1450,11 @@ class RetryRunsResponse(_message.Message):
         downstream: _abc.Iterable[Global___ItemResult] | None = ...,
         dropped_count: _builtins.int = ...,
         superseded_count: _builtins.int = ...,
+        cancelled_key_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "superseded_count", b"superseded_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_key_count", b"cancelled_key_count", "changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "superseded_count", b"superseded_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
