@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+
+from tocsin._losses import Losses, suffix
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,6 +27,7 @@ class SyncReport:
             other jobs that the new code cannot take.
         renames: For each likely rename, a line with the options that keep the old job.
         moved: The number of waiting runs that `move_runs` moved, by job.
+        losses: What goes with each job in `deleted`, and is at stake for each in `paused`.
     """
 
     app: str
@@ -39,13 +43,15 @@ class SyncReport:
     moved: Mapping[str, int] = field(default_factory=dict)
     kept: tuple[str, ...] = ()
     renames: tuple[str, ...] = ()
+    losses: Mapping[str, Losses] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        lines = [*self.diff]
+        lines, lost = [*self.diff], defaultdict(Losses, self.losses)
         lines += [f"~ {name}: declared again, so it is resumed" for name in self.resumed]
-        lines += [f"- {name}" for name in self.deleted]
+        lines += [f"- {name}{suffix(lost[name])}" for name in self.deleted]
         lines += [
             f"! {name}: removed, but paused until a later sync; unfinished runs: {count}"
+            + suffix(Losses(timer_count=lost[name].timer_count), "including")
             for name, count in self.paused.items()
             if name not in self.kept
         ]

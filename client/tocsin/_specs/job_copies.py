@@ -8,6 +8,7 @@ from typing import Any
 
 from tocsin._input.tree import matching_key
 from tocsin._specs import job_code, job_defaults
+from tocsin._specs.job_owners import APPLICATION, with_owner
 from tocsin.types import Job
 from tocsin.worker._declared import param_values
 
@@ -55,4 +56,4 @@ class Template:
         )
         job = replace(read.document.job, params=params)
         job_code.check_arguments(parameters, job)
-        return job
+        return with_owner(job, APPLICATION)

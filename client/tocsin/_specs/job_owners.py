@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from tocsin._losses import Losses, suffix
 from tocsin.errors import FailedPrecondition
 from tocsin.types import Job, PauseCause
 
@@ -12,12 +13,27 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
+# Marks a job that no job file stored, unless an application declares it. Its value is one of these.
+OWNER_LABEL = "tocsin.owner"
+APPLICATION, USER = "application", "user"
+LABELS_MAX = 32  # as in the nodes
 
 # Nodes and clients before 0.5.0 have only the note, so `_older_messages` must know these.
 NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",
 }
+
+
+def with_owner(job: Job, owner: str) -> Job:
+    """Protects a job from prunes, unless it has no room for another label."""
+    labels = {OWNER_LABEL: owner, **job.labels}
+    return replace(job, labels=labels) if len(labels) <= LABELS_MAX else job
+
+
+def owner_label(job: Job) -> tuple[str, str] | None:
+    """The label that names an owner other than job files. Jobs from before 0.6.0 may lack it."""
+    return next(((k, job.labels[k]) for k in (APP_LABEL, OWNER_LABEL) if job.labels.get(k)), None)
 
 
 def is_paused_by_a_person(job: Job) -> bool:
@@ -34,7 +50,7 @@ def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
     """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
     if not is_paused_by_a_person(job):
         try:
-            client.delete_job(job.name, etag=job.etag)
+            client.delete_job(job.name, etag=job.etag, keep_archived_runs=True)
         except FailedPrecondition as error:
             if error.reason != "JOB_HAS_ACTIVE_RUNS":
                 raise
@@ -53,11 +69,19 @@ def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
     return client.resume_job(name) if is_retired(client.get_job(name), *causes) else None
 
 
+def timers_among(losses: Losses) -> str:
+    """The end of a phrase about a job's unfinished runs."""
+    return suffix(Losses(timer_count=losses.timer_count), "including")
+
+
 def kept_line(job: Job) -> str:
     note = f" ({job.pause_note})" if job.pause_note else ""
+    timers = suffix(Losses(timer_count=job.deferred_run_count))
     return (
         f"{job.name} is no longer defined, but is kept because a person paused it{note}; "
-        f"to remove it, run: tocsin job delete {job.name}"
+        f"to remove it{timers}, run: tocsin job delete {job.name}"
+        + " --cancel-running"
+        * bool(job.active_run_count)
     )
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from tocsin._specs import job_merging as merging
+from tocsin._specs import losses
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import change_of, stored_job
@@ -111,6 +112,7 @@ def sync(
     ]
     paused = {job.name: job.active_run_count for job in obsolete if job.active_run_count}
     kept = {job.name: job for job in obsolete if is_paused_by_a_person(job)}
+    lost = losses.of_jobs(client, obsolete, keep=True)
     if not dry_run:
         for layer in layers(documents):
             _store(
@@ -152,6 +154,7 @@ def sync(
         deleted=tuple(job.name for job in obsolete if job.name not in remaining),
         kept=tuple(kept),
         paused=paused,
+        losses={name: each for name, each in lost.items() if name in paused or name not in kept},
         diff=tuple(line for change in changes for line in change.lines()),
         moved=review.moved,
         renames=tuple(rename_hints(obsolete, [one.job for one in changed.values() if one.created])),

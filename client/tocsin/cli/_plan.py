@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import click
 
+from tocsin._losses import Losses, losses_json
 from tocsin.cli import _output
+from tocsin.cli._options import Settings
 
 QUESTION = "Apply this plan?"
 
@@ -17,7 +19,12 @@ yes_option = click.option(
 
 
 def review(
-    steps: Iterable[str], *, yes: bool, warnings: Iterable[str] = (), required: bool = False
+    steps: Iterable[str],
+    *,
+    yes: bool,
+    warnings: Iterable[str] = (),
+    required: bool = False,
+    losses: Losses | None = None,
 ) -> None:
     """Prints the plan on stderr, and ends the command if the user declines it.
 
@@ -26,6 +33,7 @@ def review(
     Args:
         required: Without a terminal, fail unless `yes` is set. The default is to continue, for
             commands that scripts could already run without --yes.
+        losses: What the steps destroy in all, which the question repeats.
     """
     lines = [f"plan: {step}" for step in steps]
     if not lines:
@@ -34,10 +42,23 @@ def review(
         _output.note(line)
     if yes:
         return
+    question = f"Apply this plan, which deletes {losses}?" if str(losses or "") else QUESTION
     if on_terminal():
-        click.confirm(QUESTION, abort=True, err=True)
+        click.confirm(question, abort=True, err=True)
     elif required:
-        _output.confirm(QUESTION, refusal="nothing was changed: pass --yes to apply this plan")
+        _output.confirm(question, refusal="nothing was changed: pass --yes to apply this plan")
+
+
+def deleted_json(lost: Mapping[str, Losses], *, dry_run: bool) -> dict[str, object]:
+    by_job = {name: losses_json(each) for name, each in lost.items()}
+    return {"dryRun": dry_run, "deleted": list(lost), "losses": by_job}
+
+
+def show_deleted(settings: Settings, lost: Mapping[str, Losses], *, dry_run: bool = False) -> None:
+    """Prints JSON or YAML. For other formats, the notes on stderr are the whole result."""
+    if settings.output in ("json", "yaml"):
+        data = deleted_json(lost, dry_run=dry_run)
+        _output.show_object(settings, lambda: data, name="", text=lambda: None)
 
 
 def on_terminal() -> bool:

@@ -13,12 +13,15 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._losses import Losses, losses_json, suffix, total
+from tocsin._specs import losses
 from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
@@ -170,7 +173,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     _check_names(steps)
     _tell_apart(steps, options["namespace"])
     if options["offline"]:
-        _finish(settings, plans, steps, [], options, done=False)
+        _finish(settings, plans, steps, [], options, lost={}, done=False)
         return
     with contextlib.ExitStack() as stack:
         try:
@@ -187,10 +190,11 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             raise
         planned = {step.job.name for step in steps}
         gone = [name for name in stored if name not in planned]
-        if options["prune"]:
-            for job in filter(is_paused_by_a_person, list(map(client.get_job, gone))):
-                _output.note(f"warning: {kept_line(job)}")
-                gone.remove(job.name)
+        pruned = list(map(client.get_job, gone)) if options["prune"] else []
+        for job in filter(is_paused_by_a_person, pruned):
+            _output.note(f"warning: {kept_line(job)}")
+            gone.remove(job.name)
+        lost = losses.of_jobs(client, filterfalse(is_paused_by_a_person, pruned), keep=True)
         refused = _refusals(plans, steps)
         done = not options["dry_run"] and not (options["strict"] and refused)
         if done:
@@ -198,11 +202,10 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
                 if step.action in {"create", "update"}:
                     for warning in review_edits(client, [client.apply_job(step.job)]).warnings:
                         _output.note(f"warning: {warning}")
-            if options["prune"]:
-                for name in gone:
-                    client.delete_job(name, cancel_active_runs=True)
+            for name in lost:
+                client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
         note_schedules(client, (step.job for step in steps if step.action in {"create", "update"}))
-    _finish(settings, plans, steps, gone, options, done=done)
+    _finish(settings, plans, steps, gone, options, lost=lost, done=done)
 
 
 @usage_errors()
@@ -368,20 +371,23 @@ def _finish(
     gone: Sequence[str],
     options: dict[str, Any],
     *,
+    lost: Mapping[str, Losses],
     done: bool,
 ) -> None:
     """Prints the plan, what was done with it, and what the user should know."""
     refused = _refusals(plans, steps)
     if settings.output in {"json", "yaml"}:
-        _output.show_object(
-            settings, lambda: _plan_json(plans, steps, gone, done=done), name="", text=lambda: None
-        )
+        data = _plan_json(plans, steps, gone, done=done)
+        if options["prune"]:
+            data["losses"] = {name: losses_json(each) for name, each in lost.items()}
+        _output.show_object(settings, lambda: data, name="", text=lambda: None)
     else:
         _print_plan(settings, plans, steps)
     if settings.output in ("table", "wide"):
         click.echo(_summary(steps, refused, done=done, pruned=len(gone) if options["prune"] else 0))
     if options["prune"] and gone:
-        _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(gone)}")
+        detail = suffix(total(lost.values()))
+        _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(gone)}{detail}")
     if gone and not refused and not options["prune"]:
         _output.note(
             f"warning: no longer in the file but still a job: {' '.join(gone)}; --prune deletes"

@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._display import summary
+from tocsin._losses import Losses, suffix
+from tocsin._specs import losses
+from tocsin._specs.job_owners import USER, with_owner
 from tocsin._specs.subscription_defaults import (
     ATTEMPT_TIMEOUT,
     ATTEMPTS,
@@ -23,7 +26,7 @@ from tocsin._specs.subscription_words import (
     watches_only_alarms,
 )
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _stranded
+from tocsin.cli import _complete, _output, _plan, _stranded
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._numbers import Whole
@@ -191,7 +194,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
           --webhook https://example.com/hook --header 'X-Team=pay'
       tocsin notification create pager --on dead_letter -- /usr/local/bin/page --team ops
     """
-    wanted = _definition(name, options)
+    wanted = with_owner(_definition(name, options), USER)
     dry_run: bool = options["dry_run"]
     if options["move_runs"] and not options["update"]:
         raise click.UsageError("--move-runs needs --update")
@@ -385,10 +388,13 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool)
       tocsin notification delete ops --cancel-waiting
     """
     with settings.client() as client:
+        lost: dict[str, Losses] = {}
         for name in names:
             found = _subscription(client, name)
+            lost |= losses.of_jobs(client, [found])
             client.delete_job(name, cancel_active_runs=cancel_waiting, etag=found.etag)
-            _output.note(f"deleted {found.name}")
+            _output.note(f"deleted {found.name}{suffix(lost[found.name])}")
+    _plan.show_deleted(settings, lost)
 
 
 @notification.command(short_help="Send a test event, and wait until it is delivered.")

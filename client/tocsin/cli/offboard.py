@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._losses import Losses, total
+from tocsin._specs import losses
 from tocsin._specs.job_documents import comes_after
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
 from tocsin.cli import _output, _plan
@@ -66,19 +68,27 @@ def offboard(
         plan = _make_plan(client, team, keep_jobs=keep_jobs)
         if not plan.steps:
             _output.note(f"nothing is left of namespace {team} to offboard, or it never existed")
+        lost = _count(client, team, keep_jobs=keep_jobs) if plan.steps else Losses()
+        if str(lost):
+            plan.warnings.append(f"this deletes {lost}")
         if dry_run or not plan.steps:
             for text in plan.warnings:
                 _output.note(f"warning: {text}")
         else:
-            _plan.review(plan.steps, yes=yes, warnings=plan.warnings, required=True)
+            _plan.review(plan.steps, yes=yes, warnings=plan.warnings, required=True, losses=lost)
             if not yes:
                 plan = _after_review(plan, _make_plan(client, team, keep_jobs=keep_jobs))
+                lost = _count(client, team, keep_jobs=keep_jobs)
             _apply(plan)
             if _make_plan(client, team, keep_jobs=keep_jobs).steps:
                 raise FailedPrecondition(
                     f"the plan was applied, but {team} changed meanwhile", hint="repeat the command"
                 )
-    show_changes(settings, list(plan.steps), dry_run=dry_run)
+    show_changes(settings, list(plan.steps), dry_run=dry_run, losses=lost)
+
+
+def _count(client: Client, team: str, *, keep_jobs: bool) -> Losses:
+    return Losses() if keep_jobs else total(losses.of_jobs(client, [f"{team}/"]).values())
 
 
 def _after_review(reviewed: Plan, current: Plan) -> Plan:

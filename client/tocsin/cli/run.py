@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import sys
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -16,6 +15,8 @@ import click
 
 from tocsin._convert.params import key_term
 from tocsin._display import params_text, shorten
+from tocsin._losses import losses_json
+from tocsin._specs import losses
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
@@ -42,12 +43,13 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli._reach import note_reach
+from tocsin.cli._run_changes import BACKOFF_HINT, counted_runs, including, show_results, sweep
 from tocsin.cli._run_export import export
 from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotAllowed, NotFound
-from tocsin.types import ArchiveReach, ItemResult, Run, RunCause, RunState, WideChange
+from tocsin.types import ArchiveReach, Run, RunCause, RunState
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -57,9 +59,6 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 LIST_LIMIT = 100
 OUTDATED_CHECKS_MAX = 50  # runs whose definition `retry` compares with their job's
 
-_BACKOFF_HINT = (
-    "hint: only finished runs are retried; to end a backoff, use tocsin run reschedule RUN --now"
-)
 _OUTPUT_ROLES = {"operator", "editor", "admin"}
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
@@ -532,7 +531,7 @@ def cancel(
         _cancel_keys(settings, _job_of_key(names, bulk), keys, reason)
         return
     if _by_filter(names, bulk["filter_"], bulk["job"]):
-        _sweep(
+        sweep(
             settings,
             lambda client, **options: client.cancel_matching(
                 bulk["filter_"], parent_of(bulk["job"]), reason, **options
@@ -553,8 +552,10 @@ def cancel(
             f"if it is a key: tocsin run cancel JOB --key {name}"
         )
     with settings.client() as client:
+        lost = losses.of_cancelling(client, runs=names)
         results = client.cancel_runs(names, reason=reason)
-    _show_results(ctx, settings, results, done="cancel requested")
+    by_result = {result.name: lost[name] for name, result in zip(names, results, strict=True)}
+    show_results(ctx, settings, results, done="cancel requested", lost=by_result)
 
 
 def _job_of_key(names: Sequence[str], bulk: dict[str, Any]) -> str:
@@ -566,12 +567,15 @@ def _job_of_key(names: Sequence[str], bulk: dict[str, Any]) -> str:
 
 def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str) -> None:
     with settings.client() as client:
+        lost = losses.of_cancelling(client, job=job, keys=keys)[job]
         count = client.cancel_by_key(job, keys, reason)
     _output.show_object(
         settings,
-        lambda: {"cancelledCount": str(count)},
+        lambda: {"cancelledCount": str(count), "losses": losses_json(lost)},
         name=str(count),
-        text=lambda: click.echo(f"cancel requested for {_runs(count)}"),
+        text=lambda: click.echo(
+            f"cancel requested for {counted_runs(count)}{including(lost, count)}"
+        ),
     )
 
 
@@ -619,14 +623,14 @@ def retry(
             names = [resolve_run(client, job, key=key, archived=True)]
     elif _by_filter(names, bulk["filter_"], bulk["job"]):
         if "state=RETRY_WAIT" in bulk["filter_"].split():
-            _output.note(_BACKOFF_HINT)
+            _output.note(BACKOFF_HINT)
         if bulk["downstream"]:
             raise click.UsageError("--downstream needs the names of runs, not a --filter")
         if not bulk["current"]:
             with settings.client() as client, contextlib.suppress(ApiError):
                 filter_ = "" if bulk["filter_"].strip() == "*" else bulk["filter_"]
                 _note_outdated(client.list_runs(parent_of(bulk["job"]), filter_))
-        refused = _sweep(
+        refused = sweep(
             settings,
             lambda client, **options: client.retry_matching(
                 bulk["filter_"],
@@ -660,7 +664,7 @@ def retry(
             ignore_needs=bulk["ignore_needs"],
             downstream=bulk["downstream"],
         )
-    _show_results(ctx, settings, results, done="requeued")
+    show_results(ctx, settings, results, done="requeued")
 
 
 def _readable(client: Client, names: Iterable[str]) -> Iterator[Run]:
@@ -701,116 +705,6 @@ def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
     if filter_ is not None and not filter_.strip():
         raise click.UsageError("--filter is empty; '*' selects all runs")
     return filter_ is not None
-
-
-def _sweep(
-    settings: Settings,
-    change: Callable[..., WideChange],
-    *,
-    parent: str,
-    verb: str,
-    done: str,
-    dry_run: bool,
-    yes: bool,
-) -> int:
-    """Changes the matching runs, after confirmation if there are several.
-
-    Returns the number of runs that were refused.
-    """
-
-    def show(result: WideChange, text: str) -> None:
-        data: dict[str, Any] = {
-            "matchedCount": str(result.matched_count),
-            "changedCount": str(result.changed_count),
-        }
-        if count := result.superseded_count:
-            data["supersededCount"] = str(count)
-            _output.note(f"skipped {_runs(count)} superseded by a newer run with the same key")
-        if count := result.dropped_count:
-            data["droppedCount"] = str(count)
-            _output.note(
-                f"warning: the limits on history dropped {count} failed triggered "
-                f"run{'s' * (count != 1)}, which cannot be retried; see tocsin job list --filter "
-                "dropped_runs=true"
-            )
-        if dry_run:
-            data["matchedJobs"] = [
-                {"job": job, "runCount": str(count)} for job, count in result.matched_jobs.items()
-            ]
-
-        def tell() -> None:
-            click.echo(text)
-            if dry_run:
-                _print_job_counts(result)
-
-        _output.show_object(settings, lambda: data, name=str(result.changed_count), text=tell)
-
-    with settings.client() as client:
-        if dry_run or not yes:
-            found = change(client, validate_only=True)
-            if not found.matched_count:
-                check_exists(client, parent)
-            if dry_run:
-                show(found, f"would {verb} {_runs(found.matched_count)}")
-                return 0
-            if not found.matched_count:
-                show(found, f"{done} {_runs(0)}")
-                return 0
-            if found.matched_count > 1:
-                _output.confirm(f"{verb} {_runs(found.matched_count)}?")
-        result = change(
-            client, progress=lambda so_far: _output.note(f"{_runs(so_far.changed_count)} so far")
-        )
-        if not result.matched_count:
-            check_exists(client, parent)
-    left = result.matched_count - result.changed_count
-    show(result, f"{done} {_runs(result.changed_count)}" + (f", {left} refused" if left else ""))
-    return left
-
-
-def _print_job_counts(found: WideChange) -> None:
-    """Prints the number of matching runs for each job."""
-    width = max((len(str(count)) for count in found.matched_jobs.values()), default=0)
-    for job, count in found.matched_jobs.items():
-        click.echo(f"  {count:>{width}}  {_output.safe(job)}")
-    rest = found.matched_count - sum(found.matched_jobs.values())
-    if rest and found.matched_jobs:
-        click.echo(f"  {rest:>{width}}  of other jobs")
-
-
-def _runs(count: int) -> str:
-    return f"{count} run" if count == 1 else f"{count} runs"
-
-
-def _show_results(
-    ctx: click.Context, settings: Settings, results: Sequence[ItemResult], *, done: str
-) -> None:
-    _output.show_list(
-        settings,
-        results,
-        [
-            Column("RUN", lambda item: item.name),
-            Column("RESULT", lambda item: done if item.ok else "refused"),
-            Column("WHY", lambda item: item.message or item.reason or "-"),
-        ],
-        to_json=_item_json,
-        name=lambda item: item.name,
-        empty="no runs",
-    )
-    refusals = Counter(item.reason for item in results if not item.ok)
-    if "QUOTA_EXCEEDED" in refusals:
-        _output.note(
-            "hint: tocsin namespace usage shows the quotas and limits; repeat the command when "
-            "there is room"
-        )
-    if "RUN_NOT_ENDED" in refusals:
-        _output.note(_BACKOFF_HINT)
-    if refusals:
-        ctx.exit(3 if set(refusals) == {"RUN_NOT_FOUND"} else 4)
-
-
-def _item_json(item: ItemResult) -> dict[str, Any]:
-    return {"name": item.name, "reason": item.reason, "message": item.message}
 
 
 def _lateness(run: Run) -> timedelta | None:

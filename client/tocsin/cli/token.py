@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._durable import make_folder, write_private
+from tocsin._losses import Losses, losses_json
 from tocsin._quotas import QUOTAS
 from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials
@@ -279,13 +280,20 @@ def _reactivation_warnings(chosen: Sequence[Token], stored: AccessPolicy) -> lis
     return warnings
 
 
-def show_changes(settings: Settings, changes: Sequence[str], *, dry_run: bool = False) -> None:
+def show_changes(
+    settings: Settings,
+    changes: Sequence[str],
+    *,
+    dry_run: bool = False,
+    losses: Losses | None = None,
+) -> None:
     text = "\n".join(map(_output.safe, changes)) or "no changes"
-    _output.show_object(
-        settings, lambda: {"changes": changes}, name="", text=lambda: click.echo(text)
-    )
+    data = {"changes": changes, **({} if losses is None else {"losses": losses_json(losses)})}
+    _output.show_object(settings, lambda: data, name="", text=lambda: click.echo(text))
     if dry_run:
         _output.note("dry run: nothing was changed")
+    elif str(losses or ""):
+        _output.note(f"deleted {losses}")
 
 
 def expiry(lifetime: timedelta | None) -> datetime | None:

@@ -137,7 +137,7 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
             # No old worker remains to finish the runs of a removed job.
             if removed := [name for name in report.paused if name not in report.kept]:
                 for name in removed:
-                    client.delete_job(name, cancel_active_runs=True)
+                    client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
                 report = replace(
                     report,
                     deleted=(*report.deleted, *removed),

@@ -346,13 +346,16 @@ class JobCalls(RunCalls):
         name: str,
         *,
         cancel_active_runs: bool = False,
+        keep_archived_runs: bool = False,
         etag: int = 0,
         request_id: str | None = None,
     ) -> None:
         """Deletes a job.
 
         Args:
-            cancel_active_runs: Cancel its unfinished runs.
+            cancel_active_runs: Cancel its unfinished runs, including future timers.
+            keep_archived_runs: Keep its archived runs until they expire, as a sync does. A later
+                call without it erases them. Clusters before 0.6.0 always erase them.
             etag: If not 0, delete the job only if this is its current etag.
 
         Raises:
@@ -369,6 +372,7 @@ class JobCalls(RunCalls):
             name=to_name(name),
             etag=etag,
             cancel_active_runs=cancel_active_runs,
+            keep_archived_runs=keep_archived_runs,
             request_id=request_id_or_new(request_id),
         )
         await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)

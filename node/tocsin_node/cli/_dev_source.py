@@ -13,6 +13,8 @@ import click
 
 from tocsin._durable import write_private
 from tocsin._input import files
+from tocsin._losses import suffix
+from tocsin._specs import losses
 from tocsin._specs.job_apply import refusals, store_all, validate_all
 from tocsin._specs.job_documents import BadDocuments, Document
 from tocsin._specs.job_stranded import review_edits
@@ -103,10 +105,10 @@ class Source:
             owners = {}
         own, defined = os.path.relpath(self.path), {document.name for document in documents}
         removed = [name for name, owner in owners.items() if owner == own and name not in defined]
-        for name in removed:
+        for name, lost in losses.of_jobs(client, removed, keep=True).items():
             with contextlib.suppress(NotFound):
-                client.delete_job(name, cancel_active_runs=True)
-                click.echo(f"deleted {name}")
+                client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
+                click.echo(f"deleted {name}{suffix(lost)}")
             del owners[name]
         owners |= dict.fromkeys(sorted(defined), own)
         write_private(LOADED, json.dumps(owners, indent=2).encode(), replace=True)

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._losses import Losses, suffix, total
+from tocsin._specs import job_owners, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin.cli import _complete, _output, _plan
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+NAMES_SHOWN = 20  # of the jobs that one other owner has
 
 
 def scope_options(function: Function) -> Function:
@@ -44,17 +48,24 @@ def scope_options(function: Function) -> Function:
         metavar="KEY=VALUE",
         help="Prune only jobs with this label.  [repeatable]",
     )
-    return namespace(labels(function))
+    all_owners = click.option(
+        "--all-owners",
+        is_flag=True,
+        help="Also prune applications' jobs, and subscriptions that no file stored.",
+    )
+    return namespace(labels(all_owners(function)))
 
 
 def checked_files(
-    paths: Sequence[str], *, recursive: bool, prune: bool, has_scope: bool
+    paths: Sequence[str], *, recursive: bool, prune: bool, has_scope: bool, all_owners: bool
 ) -> Sequence[str]:
     """Lists the job files. Raises a usage error if a prune could remove more than is meant."""
     if prune and not has_scope:
         raise click.UsageError("--prune needs --namespace or --label")
     if has_scope and not prune:
         raise click.UsageError("--namespace and --label need --prune")
+    if all_owners and not prune:
+        raise click.UsageError("--all-owners needs --prune")
     listing = list_files(paths, recursive=recursive)
     if prune and listing.skipped:
         raise click.UsageError(
@@ -64,7 +75,12 @@ def checked_files(
 
 
 def plan(
-    client: Client, documents: Sequence[Document], namespace: str, labels: Mapping[str, str]
+    client: Client,
+    documents: Sequence[Document],
+    namespace: str,
+    labels: Mapping[str, str],
+    *,
+    all_owners: bool,
 ) -> list[Job]:
     """Returns the jobs to delete. Raises BadInput if a remaining job runs after one of them."""
     defined = {document.name: document.job for document in documents}
@@ -74,6 +90,8 @@ def plan(
         for name, job in stored.items()
         if name not in defined and labels.items() <= job.labels.items()
     }
+    if not all_owners:
+        _leave_to_owners(obsolete, labels)
     for name, job in (stored | defined).items():
         for other in comes_after(job):
             if other in obsolete and name not in obsolete:
@@ -92,6 +110,26 @@ def plan(
     return list(obsolete.values())
 
 
+def _leave_to_owners(obsolete: dict[str, Job], selected: Mapping[str, str]) -> None:
+    """Takes out and names the jobs of other owners, unless --label selects that owner."""
+    others: dict[tuple[str, str], list[str]] = {}
+    for job in list(obsolete.values()):
+        if (label := job_owners.owner_label(job)) and label not in selected.items():
+            others.setdefault(label, []).append(obsolete.pop(job.name).name)
+    for (key, value), names in others.items():
+        owner = f"the application {value}" if key == job_owners.APP_LABEL else f"their {value}"
+        more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
+        _output.note(
+            f"note: --prune leaves these to {owner} (label {key}={value}), unless you pass "
+            f"--all-owners: {', '.join(names[:NAMES_SHOWN])}{more}"
+        )
+
+
+def count(client: Client, obsolete: Sequence[Job]) -> dict[str, Losses]:
+    """What deleting each job takes with it. A job that is only paused loses nothing yet."""
+    return losses.of_jobs(client, obsolete, keep=True)
+
+
 def scope_warnings(documents: Sequence[Document], obsolete: Sequence[Job]) -> Iterator[str]:
     """Warns of each namespace that loses jobs although the files define none in it."""
     defined = {each.name.partition("/")[0] for each in documents}
@@ -105,7 +143,12 @@ def scope_warnings(documents: Sequence[Document], obsolete: Sequence[Job]) -> It
 
 
 def confirm(
-    obsolete: Sequence[Job], results: Sequence[JobResult], warnings: Iterable[str], *, yes: bool
+    client: Client,
+    obsolete: Sequence[Job],
+    results: Sequence[JobResult],
+    warnings: Iterable[str],
+    *,
+    yes: bool,
 ) -> None:
     """Prints the plan, and ends the command unless the user accepts it."""
     steps = [
@@ -113,20 +156,24 @@ def confirm(
         for result in results
         if result.created or result.changed
     ]
+    lost = count(client, obsolete)
     _plan.review(
-        [*steps, *(f"delete {job.name}{caveat(job)}" for job in obsolete)],
+        [*steps, *(f"delete {job.name}{caveat(job, lost[job.name])}" for job in obsolete)],
+        losses=total(lost[job.name] for job in obsolete if not job.active_run_count),
         yes=yes,
         warnings=warnings,
         required=True,
     )
 
 
-def caveat(job: Job) -> str:
-    return " (only paused while it has unfinished runs)" if job.active_run_count else ""
+def caveat(job: Job, lost: Losses) -> str:
+    if not job.active_run_count:
+        return suffix(lost)
+    return f" (only paused while it has unfinished runs{job_owners.timers_among(lost)})"
 
 
 def remove_all(
-    client: Client, obsolete: Sequence[Job], *, dry_run: bool
+    client: Client, obsolete: Sequence[Job], lost: Mapping[str, Losses], *, dry_run: bool
 ) -> tuple[list[JobResult], dict[str, str]]:
     """Removes each job that has not changed since the plan.
 
@@ -143,8 +190,9 @@ def remove_all(
                 # Scripts rely on exit code 0 to mean that the job is gone.
                 reason = "JOB_HAS_ACTIVE_RUNS"
                 message = (
-                    "it has unfinished runs, so it is paused; prune again once they have ended, "
-                    f"or run: tocsin job delete {job.name} --cancel-running"
+                    f"it has unfinished runs{job_owners.timers_among(lost[job.name])}, so it is "
+                    "paused; prune again once they have ended, or cancel them all and erase its "
+                    f"history: tocsin job delete {job.name} --cancel-running"
                 )
         except NotFound:
             verbs[job.name] = "delete"  # Someone else deleted it.

@@ -100,7 +100,8 @@ def jobs_as_of(client: Client, names: Sequence[str], time: datetime) -> list[Job
         if newer := [job.name for job in present if job.name not in found]:
             more = f" and {len(newer) - NAMES_SHOWN} more" if len(newer) > NAMES_SHOWN else ""
             _output.note(
-                "warning: applying this does not delete the jobs that were created since: "
+                "warning: without --prune --all-owners, applying this does not delete the jobs "
+                "that were created since: "
                 f"{', '.join(newer[:NAMES_SHOWN])}{more}"
             )
     return list(found.values())

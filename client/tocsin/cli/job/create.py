@@ -12,7 +12,7 @@ from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
-from tocsin._specs.job_owners import edit_warnings
+from tocsin._specs.job_owners import USER, edit_warnings, with_owner
 from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
@@ -70,6 +70,8 @@ def create(
     if keep_paused_times and not options["update"]:
         raise click.UsageError("--keep-paused-times needs --update")
     definition = build_job(name, options)
+    if definition.notify is not None:
+        definition = with_owner(definition, USER)
     dry_run: bool = options["dry_run"]
     if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
         _output.note(

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 
 import click
 
+from tocsin._losses import Losses, suffix, total
+from tocsin._specs import losses
 from tocsin._specs.job_owners import delete_warnings
 from tocsin._transport import partial
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._names import parent_of
 from tocsin.cli._options import (
     Settings,
@@ -19,7 +21,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli.job.control import needed_by
 from tocsin.client import Client
-from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound, TocsinError
+from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
 from tocsin.types import Job
 
 DEPENDANTS_SHOWN = 5
@@ -34,11 +36,11 @@ PLAN_SHOWN = 50  # a dry run shows every job
     metavar="TERMS",
     help="Delete the jobs that match, as in `tocsin job list`; '*' matches all.",
 )
-@click.option("--dry-run", is_flag=True, help="Show the plan of --filter; change nothing.")
+@click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
 @click.option(
     "--cancel-running",
     is_flag=True,
-    help="Cancel active runs. Without this, a job with active runs is not deleted.",
+    help="Cancel active runs, including future timers. Without this, a job that has any stays.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @global_options
@@ -55,6 +57,9 @@ def delete(
 ) -> None:
     """Delete jobs in the order given, stopping at the first error.
 
+    Prints how many future timers, failed runs and archived runs go with each job. For a job that a
+    sync or prune has removed, this erases the runs that the archive kept.
+
     Asks for confirmation if a remaining job depends on a deleted one through --after or --needs.
 
     With --filter, shows the plan and asks first. Jobs with active runs are kept, unless you pass
@@ -63,13 +68,12 @@ def delete(
     \b
     Examples:
       tocsin job delete hello
+      tocsin job delete billing/report --cancel-running --dry-run
       tocsin job delete billing/report --cancel-running
       tocsin job delete --filter 'namespace=billing finished=true' --dry-run
     """
     if bool(names) == (filter_ is not None):
         raise click.UsageError("give either job names or --filter")
-    if filter_ is None and dry_run:
-        raise click.UsageError("--dry-run needs a --filter")
     if filter_ is not None and set(filter_.split()) <= {"AND"}:
         raise click.UsageError("--filter is empty; '*' selects all jobs")
     with settings.client() as client:
@@ -78,16 +82,41 @@ def delete(
                 settings, client, filter_, cancel=cancel_running, dry_run=dry_run, yes=yes
             )
             return
-        gone = {parent_of(name) for name in names}
+        gone, lost = {parent_of(name) for name in names}, {}
         for name in names:
-            left = [each for each in client.dependants_of(name) if each not in gone]
-            if left:
-                _refuse_or_warn(client, name, left, yes=yes)
-            warnings = _owner_warnings(client, name)
-            client.delete_job(name, cancel_active_runs=cancel_running)
-            _output.note(f"deleted {name}")
-            for warning in warnings:
-                _output.note(f"warning: {warning}")
+            lost[name] = _delete_named(
+                client, name, gone, cancel=cancel_running, dry_run=dry_run, yes=yes
+            )
+    _plan.show_deleted(settings, lost, dry_run=dry_run)
+
+
+def _delete_named(
+    client: Client, name: str, gone: set[str], *, cancel: bool, dry_run: bool, yes: bool
+) -> Losses:
+    try:
+        job: Job | None = client.get_job(name)
+    except (NotAllowed, NotFound):  # It may still have archived runs. Deleting it reports errors.
+        job = None
+
+    def count() -> Losses:
+        return total(losses.of_jobs(client, [job or name]).values())
+
+    if job and (left := [each for each in client.dependants_of(name) if each not in gone]):
+        _refuse_or_warn(client, name, left, yes=yes or dry_run, lost=count())
+    lost = count()
+    if job and job.active_run_count and not cancel:
+        _output.note(f"note: --cancel-running would delete {name}{suffix(lost)}")
+        if dry_run:
+            message = f"job {job.name} has {job.active_run_count} unfinished runs"
+            raise FailedPrecondition(message, reason="JOB_HAS_ACTIVE_RUNS")
+    if not dry_run:
+        client.delete_job(name, cancel_active_runs=cancel)
+    elif job is None and not lost.archived_run_count:
+        client.get_job(name)  # raises its error
+    _output.note(f"{'would delete' if dry_run else 'deleted'} {name}{suffix(lost)}")
+    for warning in delete_warnings(job) if job else ():
+        _output.note(f"warning: {warning}")
+    return lost
 
 
 def _delete_matching(
@@ -97,8 +126,9 @@ def _delete_matching(
         found = list(client.list_jobs(filter=wanted))
     planned = [job for job in found if cancel or not job.active_run_count]
     kept = [job.name for job in found if job.active_run_count and not cancel]
+    lost = losses.of_jobs(client, planned)
     lines = [
-        *map(_plan_line, planned),
+        *(_plan_line(job, lost[job.name]) for job in planned),
         *(f"= {name}: kept, as it has active runs" for name in kept),
     ]
     if not dry_run and len(lines) > PLAN_SHOWN:
@@ -107,17 +137,20 @@ def _delete_matching(
         _output.note(line)
     _warn_of_effects(client, planned)
     if planned and not (dry_run or yes):
-        _output.confirm(f"delete {_jobs(len(planned))}?")
+        _output.confirm(f"delete {_jobs(len(planned))}{suffix(total(lost.values()))}?")
+        lost = losses.of_jobs(client, planned)  # The answer may have taken a while.
     refused = {} if dry_run else _delete_all(client, planned, cancel=cancel)
     deleted = [job.name for job in planned if job.name not in refused]
+    lost = {name: lost[name] for name in deleted}
     summary = f"{'would delete' if dry_run else 'deleted'} {_jobs(len(deleted))}"
+    summary += suffix(total(lost.values()))
     if settings.output == "name":
         for name in deleted:
             click.echo(name)
     else:
         _output.show_object(
             settings,
-            lambda: {"dryRun": dry_run, "deleted": deleted, "kept": kept, "refused": refused},
+            lambda: _plan.deleted_json(lost, dry_run=dry_run) | {"kept": kept, "refused": refused},
             name="",
             text=lambda: click.echo(summary + (f", {len(kept)} kept" if kept else "")),
         )
@@ -125,9 +158,9 @@ def _delete_matching(
         click.get_current_context().exit(1)
 
 
-def _plan_line(job: Job) -> str:
-    losses = ("active runs", job.active_run_count), ("dead letters", job.dead_letter_count)
-    return f"- {job.name}" + "".join(f"; {noun}: {count}" for noun, count in losses if count)
+def _plan_line(job: Job, lost: Losses) -> str:
+    active = f"; active runs: {job.active_run_count}" if job.active_run_count else ""
+    return f"- {job.name}{suffix(lost)}{active}"
 
 
 def _warn_of_effects(client: Client, planned: Sequence[Job]) -> None:
@@ -135,7 +168,7 @@ def _warn_of_effects(client: Client, planned: Sequence[Job]) -> None:
     for job in planned:
         with contextlib.suppress(NotFound):
             if left := [each for each in client.dependants_of(job.name) if each not in gone]:
-                _refuse_or_warn(client, job.name, left, yes=True)
+                _refuse_or_warn(client, job.name, left, yes=True, lost=Losses())
         for warning in delete_warnings(job):
             _output.note(f"warning: {warning}")
         progress.advance()
@@ -159,21 +192,16 @@ def _jobs(count: int) -> str:
     return "1 job" if count == 1 else f"{count} jobs"
 
 
-def _owner_warnings(client: Client, name: str) -> list[str]:
-    try:
-        return delete_warnings(client.get_job(name))
-    except TocsinError:  # Deleting the job reports the error.
-        return []
-
-
-def _refuse_or_warn(client: Client, name: str, dependants: Sequence[str], *, yes: bool) -> None:
+def _refuse_or_warn(
+    client: Client, name: str, dependants: Sequence[str], *, yes: bool, lost: Losses
+) -> None:
     """Warns about the jobs that depend on one. Asks on a terminal, and otherwise needs `--yes`."""
     shown = dependants[:DEPENDANTS_SHOWN]
     needing = [each for each in shown if parent_of(name) in needed_by(client, each)]
     following = [each for each in shown if each not in needing]
     more = f" and {len(dependants) - len(shown)} more" if len(dependants) > len(shown) else ""
     names = ", ".join(following) + more
-    question = f"delete {name} anyway?"
+    question = f"delete {name} anyway{suffix(lost)}?"
     if needing:
         waiting = ", ".join(needing) + ("" if following else more)
         _output.note(

@@ -17,6 +17,7 @@ from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
+from tocsin._losses import Losses, losses_json, suffix
 from tocsin._specs.job_apply import (
     CHUNK,
     INVALID_OR_DENIED,
@@ -108,6 +109,7 @@ def apply(
     prune: bool,
     namespace: str,
     labels: Mapping[str, str],
+    all_owners: bool,
     yes: bool,
     move_runs: bool,
     keep_paused_times: bool,
@@ -119,8 +121,9 @@ def apply(
     validated first: if one is invalid, nothing is stored. Jobs are stored in dependency order,
     regardless of their order in the files.
 
-    --prune pauses a job that has unfinished runs, and a later prune deletes it. Applying that job
-    again resumes it.
+    --prune leaves alone the jobs of applications, and subscriptions that no file stored. It pauses
+    a job that has unfinished runs, and a later prune deletes it. Applying that job again resumes
+    it. The archived runs of a pruned job are kept until they expire.
 
     \b
     Examples:
@@ -131,12 +134,17 @@ def apply(
     """
     namespace = namespace.removesuffix("/")
     files = _prune.checked_files(
-        paths, recursive=recursive, prune=prune, has_scope=bool(namespace or labels)
+        paths,
+        recursive=recursive,
+        prune=prune,
+        has_scope=bool(namespace or labels),
+        all_owners=all_owners,
     )
     documents = read_jobs(settings, files).good
     began = datetime.now(UTC)
     pruned: list[JobResult] = []
     verbs: dict[str, str] = {}  # for the jobs that are deleted, paused or resumed
+    lost: dict[str, Losses] = {}
     with settings.client() as client:
         results, edits = [], []
         answers = _validated(client, documents, keep=keep_paused_times)
@@ -147,7 +155,9 @@ def apply(
             ):
                 edits.append(answer)
         valid = all(result.ok for result in results)
-        obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
+        obsolete = []
+        if prune and valid:
+            obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
         replaced = _replaced_by_imports(client, edits) + _owned_by_code(client, edits)
         replaced += _cron_job_conflicts(client, documents, obsolete)
         tried_only = dry_run or not valid
@@ -155,11 +165,12 @@ def apply(
         replaced += [f"warning: {text}" for text in emptied if dry_run]
         if not tried_only:
             if obsolete:
-                _prune.confirm(obsolete, results, emptied, yes=yes)
+                _prune.confirm(client, obsolete, results, emptied, yes=yes)
             advance = Progress("stored", len(documents)).advance
             results = store_all(client, documents, advance, keep_paused_times=keep_paused_times)
         if all(result.ok for result in results):
-            pruned, verbs = _prune.remove_all(client, obsolete, dry_run=dry_run)
+            lost = _prune.count(client, obsolete)
+            pruned, verbs = _prune.remove_all(client, obsolete, lost, dry_run=dry_run)
         if dry_run or not tried_only:
             pairs = zip(documents, results, strict=True)
             changed = [document.job for document, result in pairs if result.changed]
@@ -181,7 +192,7 @@ def apply(
         results + pruned if dry_run or not tried_only else [result for _, result in refused],
         [
             _output.Column("JOB", lambda result: result.name),
-            _output.Column("RESULT", lambda result: _shown_result(result, dry_run, verbs)),
+            _output.Column("RESULT", lambda result: _shown_result(result, dry_run, verbs, lost)),
         ],
         to_json=lambda result: {
             "name": result.name,
@@ -189,7 +200,7 @@ def apply(
             "changed": result.changed,
             "reason": result.reason,
             "message": result.message,
-            **_verbs_json(verbs.get(result.name), prune=prune),
+            **_verbs_json(verbs.get(result.name), lost.get(result.name), prune=prune),
         },
         name=lambda result: result.name,
         empty="no jobs",
@@ -227,6 +238,7 @@ def diff(
     prune: bool,
     namespace: str,
     labels: Mapping[str, str],
+    all_owners: bool,
     keep_paused_times: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
@@ -242,7 +254,11 @@ def diff(
     """
     namespace = namespace.removesuffix("/")
     files = _prune.checked_files(
-        paths, recursive=recursive, prune=prune, has_scope=bool(namespace or labels)
+        paths,
+        recursive=recursive,
+        prune=prune,
+        has_scope=bool(namespace or labels),
+        all_owners=all_owners,
     )
     read = read_jobs(settings, files)
     with settings.client() as client:
@@ -257,11 +273,14 @@ def diff(
             if answer.changed or answer.created or answer.job.name in verbs
         ]
         lines = [line for change in changes for line in _lines(change, verbs)]
-        obsolete = _prune.plan(client, read.good, namespace, labels) if prune else []
+        obsolete = []
+        if prune:
+            obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
+        lost = _prune.count(client, obsolete)
         for job in obsolete:
             verbs[job.name] = "pause" if job.active_run_count else "delete"
             changes.append(Change(job.name, False, {}, {}, ((), ())))
-            lines.append(f"- {job.name}{_prune.caveat(job)}")
+            lines.append(f"- {job.name}{_prune.caveat(job, lost[job.name])}")
         conflicts = _cron_job_conflicts(client, read.good, obsolete)
         conflicts += [f"warning: {text}" for text in _prune.scope_warnings(read.good, obsolete)]
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
@@ -273,7 +292,8 @@ def diff(
             changes,
             [],
             to_json=lambda each: (
-                _change_json(each) | _verbs_json(verbs.get(each.name), prune=prune)
+                _change_json(each)
+                | _verbs_json(verbs.get(each.name), lost.get(each.name), prune=prune)
             ),
             name=lambda change: change.name,
             empty="no changes",
@@ -510,19 +530,28 @@ def _lines(change: Change, resumed: Container[str]) -> Iterator[str]:
         yield "  (it resumes, because only a prune paused it)"
 
 
-def _verbs_json(verb: str | None, *, prune: bool) -> dict[str, bool]:
-    found = {"deleted": verb == "delete", "paused": verb == "pause"} if prune else {}
+def _verbs_json(verb: str | None, lost: Losses | None, *, prune: bool) -> dict[str, Any]:
+    found: dict[str, Any] = (
+        {"deleted": verb == "delete", "paused": verb == "pause"} if prune else {}
+    )
+    if verb and lost is not None:
+        found["losses" if verb == "delete" else "atStake"] = losses_json(lost)
     return found | {"resumed": True} if verb == "resume" else found
 
 
-def _shown_result(result: JobResult, dry_run: bool, verbs: Mapping[str, str]) -> str:
+def _shown_result(
+    result: JobResult, dry_run: bool, verbs: Mapping[str, str], lost: Mapping[str, Losses]
+) -> str:
     if not result.ok:
         return f"refused: {result.reason}"
     verb = "create" if result.created else "update" if result.changed else ""
     verb = verbs.get(result.name, verb)
     if not verb:
         return "no change"
-    return f"would {verb}" if dry_run else f"{verb}d"
+    detail = suffix(lost[result.name]) if verb == "delete" else ""
+    if verb == "pause":
+        detail = suffix(Losses(timer_count=lost[result.name].timer_count))
+    return (f"would {verb}" if dry_run else f"{verb}d") + detail
 
 
 def read_files(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._loading import load_worker
+from tocsin._losses import losses_json
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _output, _stranded
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -45,8 +46,8 @@ def sync(
 
     All jobs are validated first: if one is refused or the import fails, nothing is changed. Jobs
     that the application no longer declares are deleted. One that has unfinished runs is paused
-    instead, and a later sync deletes it. One that a person paused is kept. Other jobs and
-    existing pauses are not affected.
+    instead, and a later sync deletes it. One that a person paused is kept. Archived runs are kept
+    until they expire. Other jobs and existing pauses are not affected.
 
     If the Worker is given endpoints or credentials, they apply unless an option replaces them.
 
@@ -81,6 +82,8 @@ def sync(
                 for key in ("created", "updated", "unchanged", "resumed", "deleted", "kept")
             },
             "paused": dict(report.paused),
+            "losses": {name: losses_json(report.losses[name]) for name in report.deleted},
+            "atStake": {name: losses_json(report.losses[name]) for name in report.paused},
             "moved": dict(report.moved),
             "diff": list(report.diff),
             "renames": list(report.renames),

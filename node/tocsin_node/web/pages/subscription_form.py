@@ -17,6 +17,7 @@ from typing import Any
 
 from tocsin._specs import subscription_defaults as defaults
 from tocsin._specs.job_fields import FIELDS
+from tocsin._specs.job_owners import USER, with_owner
 from tocsin._specs.job_words import document_of
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.values import Choice
@@ -61,7 +62,7 @@ def new_form(namespace: str, queue: str) -> dict[str, str]:
         ),
         attempt_timeout=defaults.ATTEMPT_TIMEOUT,
     )
-    document = document_of(job)
+    document = document_of(with_owner(job, USER))
     del document["handler"]
     form = form_of(document, job)
     form["to"] = "destination"

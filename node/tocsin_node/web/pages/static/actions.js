@@ -94,7 +94,9 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   const { bulk: rpc, noun, body, only, confirm, done } = button.dataset;
   const counted = ({ length }) => `${length} ${noun}${length === 1 ? "" : "s"}`;
   const boxes = selected(only);
-  const fields = await confirmed(confirm.replace("%s", counted(boxes)), boxes.map((box) => box.value), rpc);
+  const timers = boxes.filter((box) => "timer" in box.dataset).length;
+  const chosenRows = counted(boxes) + (timers ? `, including ${timers} future timer${timers === 1 ? "" : "s"}` : "");
+  const fields = await confirmed(confirm.replace("%s", chosenRows), boxes.map((box) => box.value), rpc);
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];
@@ -113,7 +115,7 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
     toast([`${button.textContent} failed for ${counted(errors)}, still selected:`, ...errors.slice(0, 3)].join("\n"), "failed");
   } else {
     for (const box of selected()) box.checked = false;
-    toast([`${done} ${counted(boxes)}`, ...repeats.slice(0, 3)].join("\n"));
+    toast([`${done} ${chosenRows}`, ...repeats.slice(0, 3)].join("\n"));
     refresh();
   }
   showSelection();

@@ -1,0 +1,156 @@
+"""Confirms and reports the cancellation or retry of runs, by name or by filter."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import click
+
+from tocsin._losses import Losses, losses_json, suffix, total
+from tocsin.cli import _output
+from tocsin.cli._names import check_exists
+from tocsin.cli._options import Settings
+from tocsin.cli._output import Column
+from tocsin.types import ItemResult, WideChange
+
+BACKOFF_HINT = (
+    "hint: only finished runs are retried; to end a backoff, use tocsin run reschedule RUN --now"
+)
+
+
+def sweep(
+    settings: Settings,
+    change: Callable[..., WideChange],
+    *,
+    parent: str,
+    verb: str,
+    done: str,
+    dry_run: bool,
+    yes: bool,
+) -> int:
+    """Changes the matching runs, after confirmation if there are several.
+
+    Returns the number of runs that were refused.
+    """
+
+    def lost(result: WideChange) -> Losses:
+        return Losses(timer_count=result.timer_count if verb == "cancel" else 0)
+
+    def show(result: WideChange, text: str) -> None:
+        data: dict[str, Any] = {
+            "matchedCount": str(result.matched_count),
+            "changedCount": str(result.changed_count),
+        }
+        if verb == "cancel":
+            data["losses"] = losses_json(lost(result))
+        if count := result.superseded_count:
+            data["supersededCount"] = str(count)
+            _output.note(
+                f"skipped {counted_runs(count)} superseded by a newer run with the same key"
+            )
+        if count := result.dropped_count:
+            data["droppedCount"] = str(count)
+            _output.note(
+                f"warning: the limits on history dropped {count} failed triggered "
+                f"run{'s' * (count != 1)}, which cannot be retried; see tocsin job list --filter "
+                "dropped_runs=true"
+            )
+        if dry_run:
+            data["matchedJobs"] = [
+                {"job": job, "runCount": str(count)} for job, count in result.matched_jobs.items()
+            ]
+
+        def tell() -> None:
+            click.echo(text + including(lost(result), result.matched_count))
+            if dry_run:
+                _print_job_counts(result)
+
+        _output.show_object(settings, lambda: data, name=str(result.changed_count), text=tell)
+
+    with settings.client() as client:
+        if dry_run or not yes:
+            found = change(client, validate_only=True)
+            if not found.matched_count:
+                check_exists(client, parent)
+            if dry_run:
+                show(found, f"would {verb} {counted_runs(found.matched_count)}")
+                return 0
+            if not found.matched_count:
+                show(found, f"{done} {counted_runs(0)}")
+                return 0
+            if found.matched_count > 1:
+                timers = including(lost(found), found.matched_count)
+                _output.confirm(f"{verb} {counted_runs(found.matched_count)}{timers}?")
+        result = change(
+            client,
+            progress=lambda so_far: _output.note(f"{counted_runs(so_far.changed_count)} so far"),
+        )
+        if not result.matched_count:
+            check_exists(client, parent)
+    left = result.matched_count - result.changed_count
+    show(
+        result,
+        f"{done} {counted_runs(result.changed_count)}" + (f", {left} refused" if left else ""),
+    )
+    return left
+
+
+def _print_job_counts(found: WideChange) -> None:
+    """Prints the number of matching runs for each job."""
+    width = max((len(str(count)) for count in found.matched_jobs.values()), default=0)
+    for job, count in found.matched_jobs.items():
+        click.echo(f"  {count:>{width}}  {_output.safe(job)}")
+    rest = found.matched_count - sum(found.matched_jobs.values())
+    if rest and found.matched_jobs:
+        click.echo(f"  {rest:>{width}}  of other jobs")
+
+
+def counted_runs(count: int) -> str:
+    return f"{count} run" if count == 1 else f"{count} runs"
+
+
+def including(lost: Losses, run_count: int) -> str:
+    return suffix(lost, "including") if run_count else ""
+
+
+def show_results(
+    ctx: click.Context,
+    settings: Settings,
+    results: Sequence[ItemResult],
+    *,
+    done: str,
+    lost: Mapping[str, Losses] | None = None,
+) -> None:
+    _output.show_list(
+        settings,
+        results,
+        [
+            Column("RUN", lambda item: item.name),
+            Column("RESULT", lambda item: done if item.ok else "refused"),
+            Column("WHY", lambda item: item.message or item.reason or "-"),
+        ],
+        to_json=lambda item: (
+            _item_json(item)
+            | ({"losses": losses_json(lost[item.name])} if lost and item.ok else {})
+        ),
+        name=lambda item: item.name,
+        empty="no runs",
+    )
+    if lost and (gone := str(total(lost[item.name] for item in results if item.ok))):
+        _output.note(f"this cancelled {gone}")
+    refusals = Counter(item.reason for item in results if not item.ok)
+    if "QUOTA_EXCEEDED" in refusals:
+        _output.note(
+            "hint: tocsin namespace usage shows the quotas and limits; repeat the command when "
+            "there is room"
+        )
+    if "RUN_NOT_ENDED" in refusals:
+        _output.note(BACKOFF_HINT)
+    if refusals:
+        ctx.exit(3 if set(refusals) == {"RUN_NOT_FOUND"} else 4)
+
+
+def _item_json(item: ItemResult) -> dict[str, Any]:
+    return {"name": item.name, "reason": item.reason, "message": item.message}
