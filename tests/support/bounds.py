@@ -94,6 +94,7 @@ BOUNDS = {
     "rules.params._BRACKETS_MAX": Bound(4),
     "rules.params._NUMBER_CHARS_MAX": Bound(3),
     "rules.params._VALUES_BYTES_MAX": Bound(8),
+    "rules.outages.OUTAGES_MAX": Bound(2),
     "rules.parents.STARTED_MAX": Bound(3),
     "rules.parents.STEP": Bound(2),
     "rules.repairs.AT_ONCE": Bound(2),

@@ -28,6 +28,7 @@ def at(hour, minute=0):
 class Site:
     def __init__(self, cluster, client):
         self.cluster, self.client, self.calls = cluster, client, []
+        self._incarnation = ""
 
     def __call__(self, line, code=0, stdin=None):
         settings = Settings(open_client=lambda _: nullcontext(self.client))
@@ -70,6 +71,11 @@ class Site:
 
     def restore(self, time, suffix="-paused"):
         """Loses everything from now on, and comes back at `time` as after `restore --paused`."""
+        self._incarnation = f"{int(time.timestamp()):032x}{suffix}"
+        self.restart(time)
+
+    def restart(self, time):
+        """The cluster is down until `time`."""
         embedded = self.cluster._embedded
 
         async def restart():
@@ -78,7 +84,7 @@ class Site:
             embedded._start_node("n1")
             await embedded._elect("n1")
 
-        with mock.patch.object(EmbeddedEngine, "cluster_incarnation", "a" * 32 + suffix):
+        with mock.patch.object(EmbeddedEngine, "cluster_incarnation", self._incarnation):
             asyncio.run(embedded.call(restart()))
         self.advance(1)
 

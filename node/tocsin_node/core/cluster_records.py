@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record
 
 
@@ -21,6 +24,7 @@ class Restored(Record, frozen=True):
     time_ms: int
     in_flight_count: int  # how many runs were leased when the backup was taken
     in_flight: tuple[str, ...]  # the names of those runs, up to `machine.IN_FLIGHT_MAX`
+    backup_time_ms: Annotated[int, Since(9)] = 0  # of the backup's last entry; 0: unknown
 
 
 class TimeBase(Record, frozen=True):

@@ -49,6 +49,7 @@ from tocsin_node.core.rules import (
     needs,
     notifications,
     occurrences,
+    outages,
     overdue,
     parents,
     repairs,
@@ -125,6 +126,8 @@ def apply_entry(
             what = describe.summary(describe.kind(command), describe.subjects(state, command))
             error.add_note(f"the command is {what}")
             raise
+    if state.changed_gates:
+        outages.record_safe_mode(state)
     eviction.evict_runs(state)
     eviction.evict_outputs(state)
     if state.schema >= schemas.FENCES_EXPIRE_EACH_ENTRY:
@@ -187,6 +190,9 @@ def _record_activity(state: State, command: c.RecordActivity) -> Result:
 def _begin_term(state: State, command: c.BeginTerm) -> Result:
     if command.term > state.term:  # otherwise this repeats an applied command
         state.begin_term(Term(command.term, state.index, state.time_ms, command.node_id))
+        if from_ms := command.outage_from_ms:
+            outages.record(state, [(from_ms, state.time_ms)])
+            restores.date_backup(state, from_ms)
     state.limits = command.limits
     state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
     if state.schema < _KEEPS_RULES or not state.tzdata:

@@ -9,12 +9,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import BeginIncarnation, BeginTerm, FoundShard, UseSchema
 from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
 from tocsin_node.leader.loop import LeaderLoop
-from tocsin_node.leader.paused_restore import in_safe_mode, pause_queues
+from tocsin_node.leader.paused_restore import has_begun_pausing, in_safe_mode, pause_queues
 from tocsin_node.raft.engine import (
     EngineStopped,
     LeaderEvent,
@@ -31,6 +32,7 @@ BEGIN_RETRY_S = 0.1
 # clocks, before it begins its term anyway.
 BASE_PATIENCE_MS = 3_000
 BASE_LOOK_S = 0.02
+ELECTION_MS_MAX = 10_000  # A longer time without a leader is an outage.
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +64,9 @@ class Leadership:
         self._elected_term: int | None = None
         self._running_term: int | None = None  # the term of the running loops
         self._begun: list[LeaderLoop] = []  # started loops, in start order
+        # The elapsed time at which this node last lost a leader; None if it has never had one.
+        self._lost_leader_ms: int | None = None
+        self._has_leader = False
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         # Subscribe now, because an election can finish before the API starts.
@@ -120,6 +125,9 @@ class Leadership:
             loop.look()
 
     def _on_event(self, event: LeaderEvent) -> None:
+        if self._has_leader:
+            self._lost_leader_ms = self._replica.clock.elapsed_ms()
+        self._has_leader = event.leader_id not in (None, self.node_id) or event.kind == "elected"
         if event.kind == "elected":
             self._elected_term = event.term
             # Put the cluster clock in leader mode now, rather than when the new term's loops start,
@@ -144,6 +152,7 @@ class Leadership:
     async def _begin(self, term: int) -> None:
         """Writes the term's first command, then starts the loops, unless deposed meanwhile."""
         await self._find_time(term)
+        outage_from_ms = self._outage_from_ms()
         while self._elected_term == term:
             try:
                 await self._found_shard()
@@ -151,9 +160,8 @@ class Leadership:
                     await pause_queues(self._replica)
                 # Begin the incarnation and the term in one log entry, so that the new term never
                 # has state from an older incarnation.
-                await self._replica.execute_many(
-                    [*self._begin_incarnation(), self._begin_term(term)], reserved=True
-                )
+                begin = self._begin_term(term, outage_from_ms)
+                await self._replica.execute_many([*self._begin_incarnation(), begin], reserved=True)
                 break
             except (NotLeader, EngineStopped):
                 return
@@ -175,6 +183,18 @@ class Leadership:
         log.info("node %s serves as leader of term %d", self.node_id, term)
         if in_safe_mode(self._replica.state):
             log.warning("safe mode: no job fires or runs until tocsin cluster resume")
+
+    def _outage_from_ms(self) -> int:
+        """See `BeginTerm.outage_from_ms`. Call this before the term's first entry."""
+        state, clock = self._replica.state, self._replica.clock
+        if state.schema < schemas.OUTAGES:
+            return 0
+        if any(each.restored for each in self._begin_incarnation()):
+            return 0 if has_begun_pausing(state) else state.time_ms
+        if self._lost_leader_ms is None:
+            return state.time_ms
+        length_ms = clock.elapsed_ms() - self._lost_leader_ms
+        return max(state.time_ms, clock.now_ms() - length_ms) if length_ms > ELECTION_MS_MAX else 0
 
     async def _found_shard(self) -> None:
         """Writes a new shard's id to its Raft log, before the shard serves requests.
@@ -215,7 +235,7 @@ class Leadership:
             return [BeginIncarnation(before, restored, True)]
         return [] if before else [BeginIncarnation("", first_incarnation(), False)]
 
-    def _begin_term(self, term: int) -> BeginTerm:
+    def _begin_term(self, term: int, outage_from_ms: int) -> BeginTerm:
         config = self._replica.config
         return BeginTerm(
             term=term,
@@ -231,4 +251,5 @@ class Leadership:
             ),
             clock_source=self._replica.clock.source,
             tzdata=self._fitness.tzdata,
+            outage_from_ms=outage_from_ms,
         )

@@ -49,6 +49,7 @@ class Needs(LeaderLoop):
     def _reset(self) -> None:
         self._inherited: Iterator[str] | None = None
         self._to_check: dict[str, None] = {}  # runs whose needs must be checked
+        self._suspended: dict[str, None] = {}  # runs to check when a queue or the clock changes
         self._changed: dict[str, None] = {}  # upstream jobs that have changed since the last pass
         # Upstream jobs with a changed run, and whether that run now stops the timeouts below it.
         self._switched: dict[tuple[str, bool], None] = {}
@@ -80,6 +81,9 @@ class Needs(LeaderLoop):
                 self._to_check[run.name] = None
             if run.job in self._groups and (run.template.needs or run.is_rerun):
                 self._switched[run.job, stops_timeouts(run)] = None
+        if changes.gates or ((base := changes.state.base) and base.index == changes.index):
+            self._to_check.update(self._suspended)
+            self._suspended = {}
         if self._backfills.keys() != changes.state.wide_active.keys():
             self._follow_backfills(changes.state)
         if groups := self._groups:
@@ -196,6 +200,8 @@ class Needs(LeaderLoop):
             return
         waits = [(answer.question, delays.of(answer)) for answer in answers if answer.gaps]
         stop_until_ms = max(_NEVER if delay.is_queued else delay.due_ms for _, delay in waits)
+        if rules.is_suspended(state, run):
+            stop_until_ms, self._suspended[run.name] = _NEVER, None
         stop = stop_until_ms > now_ms
         check_ms = stop_until_ms if stop else rules.timeout_ms(state, run, stop_until_ms)
         must_switch = stop != bool(run.stage.timeout_stop_time_ms) and not failures

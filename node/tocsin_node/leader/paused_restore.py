@@ -35,6 +35,12 @@ async def safe_mode_ended(replica: Replica) -> None:
         await asyncio.sleep(SAFE_MODE_LOOK_S)
 
 
+def has_begun_pausing(state: State) -> bool:
+    """Whether the last entry is from `pause_queues`. With shards, the restore itself pauses."""
+    last = (gate for gate in state.gates.values() if gate.version == state.index)
+    return not state.sharding.is_sharded and any(each.cause is PauseCause.RESTORE for each in last)
+
+
 async def pause_queues(replica: Replica) -> None:
     """Pauses every queue that a job or an unfinished run uses.
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.model import FINAL_STATES, Condition, Job, Run, namespace_of
 from tocsin_node.core.store import after_results
+from tocsin_node.core.store.ledger import HANDLED
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, AfterResults
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
@@ -48,7 +49,8 @@ def _add_results(
     for number, series in enumerate(kept.series, start=1):
         before_ms, after_ms, count = series.shape
         if times := series.between(span.first_ms - after_ms - 1, span.last_ms + before_ms):
-            like = _state(kept, times[0], series.result.name.lower(), count)
+            result = HANDLED if series.is_handled else series.result.name.lower()
+            like = _state(kept, times[0], result, count)
             if len(times) == 1:
                 singles[like.time_ms] = like
             else:

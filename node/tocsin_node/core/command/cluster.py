@@ -28,6 +28,8 @@ class BeginTerm(Command, frozen=True, tag=1):
     # if it could not, in which case nothing fires.
     clock_source: str
     tzdata: str = ""  # the release of the leader's time zone database
+    # Since when the cluster has had no leader; 0 if that was brief, or is unknown.
+    outage_from_ms: Annotated[int, Since(9)] = 0
 
 
 class SetGate(Command, frozen=True, tag=16):

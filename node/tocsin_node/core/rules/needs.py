@@ -13,6 +13,7 @@ from itertools import chain, takewhile
 from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns, SwitchTimeouts
 from tocsin_node.core.model import DAY_MS, SCHEDULED_CAUSES, Need, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import outages, restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -26,14 +27,29 @@ def timeout_ms(state: State, run: Run, input_due_ms: int = 0) -> int:
     """The time at which a run stops waiting for its needs, unless its timeout is stopped.
 
     The wait counts from the latest of the run's creation, its manual retry, the due time of the
-    newest occurrence that it covers, and `input_due_ms`. Past stops do not count.
+    newest occurrence that it covers, and `input_due_ms`. Past stops and outages do not count.
     """
     origin = run.origin
     due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
     spec = state.jobs[run.job].template
     wait_ms = spec.needs_timeout_ms or run.template.needs_timeout_ms
-    from_ms = max(due_ms, origin.create_time_ms, run.ready_time_ms) + run.stage.timeout_stopped_ms
-    return halts.after(state, run.job, max(from_ms, input_due_ms), wait_ms)
+    from_ms = max(due_ms, origin.create_time_ms, run.ready_time_ms)
+    if state.restored and not state.restored.backup_time_ms:
+        from_ms = max(from_ms, state.restored.time_ms)  # The length of that outage is unknown.
+    stopped_ms = run.stage.timeout_stopped_ms
+    end_ms = outages.after(state, from_ms, stopped_ms + wait_ms)
+    end_ms = max(end_ms, outages.after(state, input_due_ms, wait_ms))
+    from_ms = max(from_ms + stopped_ms, input_due_ms)
+    return halts.after(state, run.job, from_ms, end_ms - from_ms)
+
+
+def is_suspended(state: State, run: Run) -> bool:
+    """Whether the review after a restore, or an unknown cluster time, stops a run's timeout."""
+    inputs = (state.job(need.job) for need in state.jobs[run.job].template.needs)
+    queues = (each.template.queue for each in (run, *inputs) if each)
+    return restores.clock_stands_still(state) or (
+        state.restored is not None and any(restores.is_in_review(state, each) for each in queues)
+    )
 
 
 def switch_timeouts(state: State, command: SwitchTimeouts) -> Result:
@@ -45,7 +61,7 @@ def switch_timeouts(state: State, command: SwitchTimeouts) -> Result:
         if command.stop:
             run = changed(run, timeout_stop_time_ms=state.time_ms, revision=state.index)
         else:
-            sum_ms = run.stage.timeout_stopped_ms + state.time_ms - since_ms
+            sum_ms = run.stage.timeout_stopped_ms + outages.uptime_ms(state, since_ms)
             run = changed(
                 run, timeout_stop_time_ms=0, timeout_stopped_ms=sum_ms, revision=state.index
             )

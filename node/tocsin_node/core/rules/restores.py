@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.cluster_records import Restored
+from tocsin_node.core.model import PauseCause, ScopeKind
 from tocsin_node.core.store.state import State
 
 _NO_CLOCK = "none"  # `TimeBase.source` while cluster time stands still
@@ -31,6 +32,22 @@ def correct_time(state: State, stamp_ms: int) -> None:
     base, restored = state.base, state.restored
     if restored and base and base.source == _NO_CLOCK and base.time_ms == time_ms(state) < stamp_ms:
         state.restored = replace(restored, time_ms=stamp_ms)
+
+
+def date_backup(state: State, time_ms: int) -> None:
+    """Stores the time of the backup, if the current entry has logged its restore."""
+    if state.restored and state.restored.index == state.index:
+        state.restored = replace(state.restored, backup_time_ms=time_ms)
+
+
+def is_in_review(state: State, queue: str) -> bool:
+    """Whether a restore still pauses a queue."""
+    gate = state.gates.get((ScopeKind.QUEUE, queue))
+    return gate is not None and gate.paused and gate.cause is PauseCause.RESTORE
+
+
+def clock_stands_still(state: State) -> bool:
+    return state.base is not None and state.base.source == _NO_CLOCK
 
 
 def inherit(state: State, restore_time_ms: int) -> None:

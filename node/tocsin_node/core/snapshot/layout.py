@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 
 from tocsin_node.core.cluster_records import Restored, TimeBase
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     AlertState,
     JobSpec,
@@ -122,6 +123,7 @@ class _Head(Record, frozen=True):
     restored: Restored | None = None
     base: TimeBase | None = None
     tzdata: str = ""
+    outages: Annotated[tuple[tuple[int, int], ...], Since(9)] = ()
 
 
 class _Section(Record, frozen=True):

@@ -71,7 +71,7 @@ def restore_chunks(
     state.limits = head.limits
     state.requests.floor_ms, state.schema = head.request_floor_ms, head.schema
     state.incarnation, state.restored = head.incarnation, head.restored
-    state.base, state.tzdata = head.base, head.tzdata
+    state.base, state.tzdata, state.outages = head.base, head.tzdata, head.outages
     decode_section = msgspec.msgpack.Decoder(_Section).decode
     for chunk in remaining:
         section = decode_section(chunk)

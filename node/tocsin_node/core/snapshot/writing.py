@@ -116,6 +116,7 @@ class Captured(Encoder):
             state.restored,
             state.base,
             state.tzdata,
+            state.outages,
         )
         self._zone_rules = _Rows(state.zone_rules, state.zone_rules.values())
         self._zones = _Rows(state.zones, state.zones.values())

@@ -46,10 +46,13 @@ def run_ended(state: State, run: Run, period: Period) -> None:
     """Stores a run's result. A run that was cancelled before it started replaces no other."""
     if state.schema < schemas.AFTER_RESULTS or (job := state.job(run.job)) is None:
         return
-    if run.stage.is_handled:
-        return  # Its result was lost with the cluster that ran it.
     kept, time_ms = of(state, run.job, upstream_job(run)), period.nominal_time_ms
     old = kept.at(time_ms)
+    if run.stage.is_handled:
+        if state.schema >= schemas.HANDLED_AFTER_RUNS and not old and time_ms > kept.floor_ms:
+            new = replace(_single(time_ms, period, RunState.SUCCEEDED), is_handled=True)
+            _put(state, job, with_result(kept, new))
+        return
     if run.covers_count > 1:  # An older schema does not mark a merge.
         period = replace(period, is_merged=True)
     never_started = run.state is RunState.CANCELLED and not run.last_token
@@ -154,6 +157,8 @@ def with_result(kept: AfterResults, new: Series) -> AfterResults:
 def _joined(left: Series, right: Series) -> Series | None:
     step_ms = right.first_ms - left.last_ms
     if (left.result, left.shape, left.is_merged) != (right.result, right.shape, right.is_merged):
+        return None
+    if left.is_handled != right.is_handled:
         return None
     if any(each.first_ms < each.last_ms and each.step_ms != step_ms for each in (left, right)):
         return None

@@ -183,6 +183,7 @@ class State:
         "moves",
         "namespace_leases",
         "needed_by",
+        "outages",
         "pause_times",
         "pauses",
         "pending",
@@ -230,6 +231,7 @@ class State:
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
         self.incarnation = ""  # changes when the cluster is founded or restored
         self.restored: Restored | None = None  # the latest restore from a backup
+        self.outages: tuple[tuple[int, int], ...] = ()  # oldest first; see rules/outages.py
         self.time_ms = 0  # cluster time: the newest timestamp of any applied log entry
         self.base: TimeBase | None = None  # the source of cluster time
         self.tzdata = ""  # release of the time zone database that the cluster plans with

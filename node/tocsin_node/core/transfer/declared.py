@@ -180,6 +180,7 @@ FIELDS = {
     "moves.history": LOCAL,
     "namespace_leases": DERIVED,
     "needed_by": DERIVED,
+    "outages": LOCAL,  # A move adds those of its source shard.
     "pause_times": MOVED,
     "pauses": MOVED,
     "pending": DERIVED,

@@ -178,6 +178,7 @@ class _Reader:
             self._counts.get("hosts", 0),
             tuple(self._operations),
             restores.time_ms(state),
+            state.outages,
         )
 
     def _bulk_operations(self) -> Iterator[bytes]:

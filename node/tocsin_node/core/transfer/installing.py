@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas, snapshot
 from tocsin_node.core.model import Extra, Host, ScopeLimits, namespace_of, release_order
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules import outages, restores
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
@@ -52,6 +52,7 @@ def install_step(state: State, epoch: int) -> bool:
             return False
         transfer = replace(transfer, is_installing=True, new_ids=_new_ids(state, manifest))
         restores.inherit(state, manifest.restore_time_ms)
+        outages.record(state, manifest.outages)
     rows = size = 0
     while transfer.piece < transfer.count and rows < STEP_ROWS and size < STEP_BYTES:
         length, transfer = _take(state, transfer, LENGTH_BYTES)
