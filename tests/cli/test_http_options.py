@@ -45,6 +45,21 @@ def run(cluster, line, code=0, stdin=None):
             "poll_until: 200\npoll_fail: s=a|b\npoll_interval: 1m\npoll_url_json: 0",
             {"poll_until": 200, "poll_fail": "s=a|b", "poll_interval_s": 60, "poll_url_json": "0"},
         ),
+        (
+            "--poll-url '/a/{{response.id}}' --poll-until 'a is present'",
+            "poll_url: /a/{{response.id}}\npoll_until: a is present",
+            {"poll_url": "/a/{{response.id}}", "poll_until": "a is present"},
+        ),
+        (
+            "--poll-url-header X-Status --poll-until 200",
+            "poll_url_header: X-Status\npoll_until: 200",
+            {"poll_url_header": "X-Status", "poll_until": 200},
+        ),
+        (
+            "--trusted-origin https://a.example --trusted-origin 'https://*.b.example'",
+            "trusted_origins: [https://a.example, 'https://*.b.example']",
+            {"trusted_origins": ["https://a.example", "https://*.b.example"]},
+        ),
     ],
 )
 def test_options_keys_and_export_agree(cluster, options, keys, payload):
@@ -95,6 +110,9 @@ def test_subscriptions_store_only_names(cluster, options, payload, shown):
         (f"job create x --url {URL} --poll-until 202", "other than 202"),
         (f"job create x --url {URL} --poll-fail 500", "--poll-fail: needs --poll-until"),
         (f"job create x --url {URL} --poll-until 200 --poll-interval 0s", "--poll-interval: got"),
+        (f"job create x --url {URL} --poll-url /a", "--poll-url: needs --poll-until"),
+        (f"job create x --url {URL} --poll-until 200 --poll-url /a --poll-url-json a", "only one"),
+        (f"job create x --url {URL} --trusted-origin a.example", "--trusted-origin: "),
         (f"job create x --url {URL} --expect-text ''", "--expect-text: got ''"),
         (f"job create x --url {URL} --expect-text ok --method HEAD", "no body"),
         ("job create x --command true --redirects-max 1", "needs --url"),
@@ -111,6 +129,42 @@ def test_subscriptions_store_only_names(cluster, options, payload, shown):
 def test_invalid_options(cluster, line, message, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)  # no cluster file, so no worker can start
     assert message in run(cluster, line, code=2)
+
+
+def test_later_settings_can_be_applied_updated_and_unset(cluster):
+    def stored():
+        return yaml.safe_load(run(cluster, "job export later"))["http"]
+
+    keys = {
+        "poll_until": "a is present",
+        "poll_url": "/a",
+        "trusted_origins": ["https://a.example"],
+    }
+    with cluster.sync_client() as client:
+        client.apply_job("later", url=URL, oauth2=OAUTH2 | {"form.a": "1"}, **keys)
+    assert stored() == {"url": URL, "oauth2": OAUTH2 | {"form.a": "1"}, **keys}
+    run(cluster, "job update later --trusted-origin https://b.example --unset oauth2.form.a")
+    assert stored() == {
+        "url": URL,
+        "oauth2": OAUTH2,
+        **keys,
+        "trusted_origins": ["https://b.example"],
+    }
+    run(cluster, "job update later --unset trusted-origin --unset poll-until --unset oauth2")
+    assert stored() == {"url": URL}
+
+
+@pytest.mark.parametrize("option", ["--header X={{secret.key}}", "--body {{secret.key}}"])
+def test_a_secret_outside_a_url_gets_a_warning(cluster, option):
+    def warnings(line):
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        result = CliRunner().invoke(cli, line, obj=settings)
+        assert result.exit_code == 0, result.output
+        return result.stderr
+
+    name = option.split()[0].strip("-")
+    assert "--secret-header" in warnings(f"job create {name} --url {URL} {option}")
+    assert "secret" not in warnings(f"job update {name} --unset {name} --secret-header X=key")
 
 
 def test_an_update_changes_only_the_named_settings(cluster):

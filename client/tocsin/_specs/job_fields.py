@@ -173,7 +173,9 @@ WORK_FIELDS = (
         default="5s",
         requires="command",
     ),
-    Field("url", Text("URL"), "URL, requested by `tocsin worker http`."),
+    Field(
+        "url", Text("URL"), "URL, requested by `tocsin worker http`. It can use {{secret.NAME}}."
+    ),
     Field(
         "method",
         Text("METHOD"),
@@ -210,7 +212,7 @@ WORK_FIELDS = (
         "oauth2",
         Pairs("KEY=VALUE"),
         "OAuth2 client credentials for --url: token_url, client_id and secret_name, and "
-        "optionally scope, audience and auth.",
+        "optionally scope, audience, resource, form.NAME and auth.",
         requires="url",
     ),
     Field(
@@ -222,7 +224,8 @@ WORK_FIELDS = (
     Field(
         "expect_json",
         Text("PATH=VALUE"),
-        "Fail unless the response from --url has this JSON value, such as ok=true.",
+        "Fail unless the response from --url has this JSON value, such as ok=true or "
+        "'error is absent'.",
         requires="url",
     ),
     Field(
@@ -251,6 +254,27 @@ WORK_FIELDS = (
         "With --poll-until, the JSON value of the 202 that holds the status URL.",
         default="the Location header",
         requires="url",
+    ),
+    Field(
+        "poll_url_header",
+        Text("NAME"),
+        "With --poll-until, the header of the 202 that holds the status URL.",
+        requires="url",
+    ),
+    Field(
+        "poll_url",
+        Text("TEMPLATE"),
+        "With --poll-until, build the status URL from the 202, such as /exports/{{response.id}}.",
+        requires="url",
+    ),
+    Field(
+        "trusted_origins",
+        Text("ORIGIN"),
+        "Another origin that gets the credentials of --url in redirects and polls, such as "
+        "https://eu.example.com.",
+        repeated=True,
+        requires="url",
+        option="trusted_origin",
     ),
     Field("handler", Text("NAME"), "Name of a handler in your own worker.", completes="handlers"),
     Field(

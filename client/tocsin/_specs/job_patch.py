@@ -37,7 +37,7 @@ _CLEARED_WITH = {
     "each_host": ("host_wait",),
     "exclude": ("on_excluded",),
     "concurrency_key": ("max_per_key",),
-    "poll_until": ("poll_fail", "poll_interval", "poll_url_json"),
+    "poll_until": ("poll_fail", "poll_interval", "poll_url_json", "poll_url_header", "poll_url"),
 }
 
 
