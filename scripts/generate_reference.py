@@ -34,6 +34,7 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
 - Environment variables override every key except `version`, `cluster_id`, `nodes` and `issuers`.
   Write `TOCSIN_` and the key in capitals, with two underscores for the dot:
   `TOCSIN_DATA_DIR=/data`, `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`.
+  A name with one underscore there is ignored, with a warning.
 - `TOCSIN_HOLD_SCHEMA` has no key in the file. It [holds the schema](../operations/upgrade.md)
   during an upgrade."""
 

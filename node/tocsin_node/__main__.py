@@ -30,7 +30,7 @@ from tocsin._transport import discovery
 from tocsin._transport.addresses import split_address
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
-from tocsin_node.config import Config, ConfigError, UnknownNode, load
+from tocsin_node.config import Config, ConfigError, UnknownNode, ignored_variables, load
 from tocsin_node.core import schemas
 from tocsin_node.raft.engine import Engine, LeaderEvent, RaftError, StartRefused
 from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
@@ -78,6 +78,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         config = dataclasses.replace(config, data_dir=Path(flags.data_dir).absolute())
     level = flags.log_level or config.log.level
     log_to_stderr(level, config.log.format, shard_id)
+    for warning in ignored_variables() if shard_id is None else ():
+        log.warning("%s", warning)
     lasting = [WITH_STDIN] * flags.stop_with_stdin
     try:
         if shard_id is None and folders.is_sharded(config.data_dir, flags.node):

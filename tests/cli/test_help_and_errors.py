@@ -12,6 +12,7 @@ import click
 import pytest
 from click.testing import Result
 
+from tests.support.api import config_text
 from tests.support.cli import FakeClient
 from tocsin import errors
 from tocsin.cli import _failures, _needs_node, cli
@@ -57,6 +58,23 @@ def test_help_lists_every_command_in_one_group(tocsin: Tocsin) -> None:
     listed = re.findall(r"^  (\w+) ", groups, re.MULTILINE)
     assert listed[:3] == ["dev", "job", "run"]
     assert sorted(listed) == sorted(cli.commands), "add the command to _GROUPS"
+
+
+def test_the_help_of_job_lists_every_command_in_one_section(tocsin: Tocsin) -> None:
+    sections = tocsin("job", "--help").stdout.partition("\nDefine jobs:\n")[2]
+    listed = re.findall(r"^  ([\w-]+) ", sections, re.MULTILINE)
+    assert sorted(listed) == sorted(cli.get_command(None, "job").commands), "add it to _GROUPS"
+
+
+def test_a_variable_with_one_underscore_gets_a_warning(tocsin, tmp_path, monkeypatch) -> None:
+    (path := tmp_path / "cluster.yaml").write_text(config_text(1))
+    monkeypatch.setenv("TOCSIN_WEB_PORT", "tcp://10.0.0.1:80")  # as Kubernetes sets it
+    monkeypatch.setenv("TOCSIN_LOG_LEVEL", "debug")
+    (warning,) = tocsin("config", "show", str(path)).stderr.splitlines()
+    assert warning == "warning: TOCSIN_LOG_LEVEL is ignored; did you mean TOCSIN_LOG__LEVEL?"
+    monkeypatch.setenv("TOCSIN_LOG__LEVEL", "debug")
+    result = tocsin("config", "show", str(path))
+    assert ("debug" in result.stdout, result.stderr) == (True, "")
 
 
 def test_both_spellings_of_the_crontab_import_give_one_plan(tocsin: Tocsin, tmp_path: Path) -> None:

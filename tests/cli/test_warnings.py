@@ -1,9 +1,12 @@
 """Likely mistakes in definitions, as every way of storing a job reports them."""
 
+from datetime import datetime
+
 import pytest
 
 from tests.docs.pages import ROOT
 from tocsin import Worker
+from tocsin._specs import relative_times
 
 MERGES = "one run may cover several scheduled times"
 NEW_YORK = "tz: America/New_York"
@@ -295,3 +298,26 @@ async def test_apply_job_warns_of_a_bare_name_that_could_mean_two_jobs(team):
     assert await found("a") == ("it runs after default/a, not billing/a; write the full name",)
     assert not await found("default/a")
     assert not await found("billing/a")
+
+
+async def test_an_interval_that_starts_now_runs_its_first_time(team, monkeypatch):
+    class Clock(datetime):
+        @classmethod
+        def now(cls, zone):
+            return team.cluster.now
+
+    monkeypatch.setattr(relative_times, "datetime", Clock)
+    await team.cluster.advance(0.5)
+    assert not warnings(team.tocsin("job create a --every 1h --start now --handler work"))
+    await team.cluster.advance(10)
+    assert team.started == ["a"]
+
+
+async def test_a_start_that_has_just_passed_is_reported_with_its_fix(team):
+    create = f"job create a --every 1h --start {team.cluster.now.isoformat()} --handler work"
+    await team.cluster.advance(5)
+    (line,) = warnings(team.tocsin(create))
+    assert not warnings(team.tocsin(f"{create} --update"))
+    team.tocsin(line.partition("run: tocsin ")[2])
+    await team.cluster.advance(5)
+    assert team.started == ["a"]

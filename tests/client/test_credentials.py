@@ -1,5 +1,6 @@
 """Reading, choosing and reloading credential files. No address is contacted."""
 
+import base64
 import json
 import traceback
 from dataclasses import replace
@@ -65,10 +66,18 @@ def test_errors_name_the_key_and_never_quote_the_file(path, key):
 
 def test_a_token_given_in_place_of_the_path_is_not_echoed(path):
     token = credentials.read(path).token
-    for given in (token, path.read_text()):
+    content = path.read_bytes()
+    encoded = (
+        base64.b64encode(content),
+        base64.encodebytes(content),
+        base64.b64encode(token.encode()),
+    )
+    for given in (token, content.decode(), content.hex(), *map(bytes.decode, encoded)):
         with pytest.raises(ConfigError, match="not its content") as caught:
             resolve(None, given)
-        assert token not in "".join(traceback.format_exception(caught.value))
+        printed = "".join(traceback.format_exception(caught.value))
+        assert token not in printed
+        assert given[10:40] not in printed
 
 
 def test_an_invalid_update_is_logged_once_and_a_valid_one_applies(path, monkeypatch, caplog):

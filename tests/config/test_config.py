@@ -449,11 +449,19 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
         "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
         "TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
         "TOCSIN_LOG__..., TOCSIN_METRICS__..., TOCSIN_WEB__...",
-        "raft.profil: got an unknown key, expected one of profile, election_timeout, "
+        "TOCSIN_RAFT__PROFIL: got an unknown key, expected one of profile, election_timeout, "
         "heartbeat_interval, max_clock_skew, certs, segment, snapshot_every, disk_reserve, "
         "disk_min_free, batch_operations, batch, first_index, found_before; did you mean profile?",
-        "log.level: got nothing, expected debug, info, warning or error",
+        "TOCSIN_LOG__LEVEL: got nothing, expected debug, info, warning or error",
     ]
+
+
+def test_a_bad_override_is_not_blamed_on_the_file() -> None:
+    with pytest.raises(ConfigError) as caught:
+        read(MINIMAL + "log: {level: info}\n", {"TOCSIN_LOG__LEVEL": "loud"})
+    assert str(caught.value) == (
+        "the environment: TOCSIN_LOG__LEVEL: got 'loud', expected debug, info, warning or error"
+    )
 
 
 def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:

@@ -30,6 +30,9 @@ from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
+# A job has no times before it is stored, so the first time of `--start now` must lie ahead.
+START_LEAD = timedelta(seconds=3)
+
 NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
 
 
@@ -78,6 +81,8 @@ def schedules_of(options: Mapping[str, Any], default_zone: str | None = None) ->
     zone: str | None = options["tz"] or default_zone
     local = options["every_local"]
     zoned = options["cron"] or local
+    if options["start"] == RelativeTime(timedelta()) and not options["cron"]:
+        options = {**options, "start": RelativeTime(START_LEAD)}
     _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned})
     bounds: dict[str, Any] = {
         f"{name}_time": options[name] and resolve_time(options[name], zone, option=f"--{name}")

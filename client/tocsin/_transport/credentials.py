@@ -32,9 +32,11 @@ SERVER_NAME = "node.tocsin.invalid"
 PREFIX = "tocsin_"  # of generated tokens, so that secret scanners can find them
 POLL_S = 1.0
 FILE_BYTES_MAX = 1024 * 1024
+PATH_SHOWN_MAX = 400  # characters; a credential is longer in any encoding
 
 _HEADER_VALUE = re.compile(r"[!-~]{1,512}")
-_GENERATED_TOKEN = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
+# A generated token, one in Base64, the start of a JSON object in Base64, or a file's content.
+_SECRET_TEXT = re.compile(PREFIX + r'[\w-]{43}|dG9jc2luX|(?<!\w)(eyJ|ewo)[\w+-]{20}|"token"')
 _SERVER_NAME = re.compile(r"[A-Za-z0-9._-]{1,253}")
 _HASH = re.compile(r"sha256:([0-9a-fA-F]{64})")
 
@@ -190,7 +192,7 @@ def _content(path: Path) -> bytes:
             content = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         name = os.fspath(path)
-        if _GENERATED_TOKEN.search(name) or '"token"' in name:
+        if len(name) > PATH_SHOWN_MAX or _SECRET_TEXT.search(name):
             raise ConfigError("expected the path of a credential file, not its content") from None
         raise _invalid(path, f"cannot be read ({error.strerror})") from error
     if len(content) > FILE_BYTES_MAX:

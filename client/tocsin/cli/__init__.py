@@ -105,17 +105,7 @@ _GROUPS = {
 
 
 class _Root(LazyGroup):
-    """Lists the commands in groups, and turns failures into exit codes."""
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return [name for names in _GROUPS.values() for name in names]
-
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        summaries = dict(self._summaries(ctx))
-        width = max(map(len, summaries))
-        for title, names in _GROUPS.items():
-            with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
+    """Turns failures into exit codes."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing:  # not during completion
@@ -151,7 +141,12 @@ class _Root(LazyGroup):
         sys.exit(code if isinstance(code, int) else 0)
 
 
-@click.group(cls=_Root, lazy=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=_Root,
+    lazy=_COMMANDS,
+    sections=_GROUPS,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 @click.version_option(package_name="tocsin", prog_name="tocsin")
 @global_options
 def cli() -> None:

@@ -13,6 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from tocsin.cli._files import BadInput
 
 if TYPE_CHECKING:
@@ -26,6 +28,8 @@ def checked_config(path: Path) -> Config:
     """Reads a cluster file as a node would. Raises BadInput with all of its errors."""
     from tocsin_node import config
 
+    for warning in config.ignored_variables():
+        click.echo(f"warning: {warning}", err=True)
     try:
         return config.load(path)
     except config.ConfigError as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib
 import keyword
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,11 +20,18 @@ class LazyGroup(click.Group):
 
     `lazy` maps a command's name to its module and its one-line summary. The module defines the
     command under that name, with a final underscore if it is a Python keyword. For an alias, write
-    `module:attribute`.
+    `module:attribute`. `sections` lists the names under each title of the help, in order.
     """
 
-    def __init__(self, *args: Any, lazy: Mapping[str, tuple[str, str]], **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        lazy: Mapping[str, tuple[str, str]],
+        sections: Mapping[str, Sequence[str]] | None = None,
+        **kwargs: Any,
+    ) -> None:
         super().__init__(*args, **kwargs)
+        self._sections = sections or {}
         self._modules = {name: module for name, (module, _) in lazy.items()}
         for name, (_, summary) in lazy.items():
             self.add_command(_placeholder(name, summary))
@@ -39,9 +46,16 @@ class LazyGroup(click.Group):
         command.short_help = listed.short_help
         return command
 
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        listed = [name for names in self._sections.values() for name in names]
+        return listed or super().list_commands(ctx)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(self._summaries(ctx))
+        summaries = dict(self._summaries(ctx))
+        width = max(map(len, summaries))
+        for title, names in (self._sections or {"Commands": list(summaries)}).items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem  # noqa: PLC0415 - as click does

@@ -16,7 +16,7 @@ TOCSIN_DATA_DIR=/var/lib/tocsin, TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'. The c
 
 from tocsin_node.config._errors import ConfigError, UnknownNode
 from tocsin_node.config._issuers import IssuerConfig
-from tocsin_node.config._loading import REQUIRED_KEYS, load, load_auth, parse
+from tocsin_node.config._loading import REQUIRED_KEYS, ignored_variables, load, load_auth, parse
 from tocsin_node.config._model import Config
 from tocsin_node.config._nodes import parse_node
 from tocsin_node.config._sections import (
@@ -53,6 +53,7 @@ __all__ = [
     "UnknownNode",
     "WebConfig",
     "duration_ms",
+    "ignored_variables",
     "load",
     "load_auth",
     "parse",

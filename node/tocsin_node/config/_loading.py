@@ -98,7 +98,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         if not faults:
             faults.append(Fault("", f"got {shown(tree)}, expected the keys {', '.join(_TOP_KEYS)}"))
         raise ConfigError(str(path), with_lines(text, faults))
-    _override(tree, env, faults)
+    overridden = _override(tree, env, faults)
     _check_keys(tree, faults)
     if tree.get("version") != SCHEMA_VERSION:
         faults.append(Fault("version", mismatch(tree.get("version"), SCHEMA_VERSION)))
@@ -135,7 +135,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         found = f"got {limits.jobs_per_namespace}, expected at most limits.jobs ({limits.jobs})"
         faults.append(Fault("limits.jobs_per_namespace", found))
     if faults:
-        raise ConfigError(str(path), with_lines(text, faults))
+        raise _error(text, path, faults, overridden)
     return Config(
         path=path,
         cluster_id=cluster_id,
@@ -157,12 +157,42 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     )
 
 
-def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]) -> None:
-    """Applies the overrides from environment variables to the parsed file.
+def _error(
+    text: str, path: Path, faults: list[Fault], overridden: Mapping[str, str]
+) -> ConfigError:
+    """Names the variable in place of the key, for a value that did not come from the file."""
+    located = [
+        Fault(variable, fault.message) if variable else fault
+        for fault in with_lines(text, faults)
+        for variable in [overridden.get(fault.path.partition("[")[0])]
+    ]
+    is_file_valid = all(
+        each.path.startswith(ENVIRONMENT_PREFIX) and not each.line for each in located
+    )
+    return ConfigError("the environment" if is_file_valid else str(path), located)
+
+
+def ignored_variables(env: Mapping[str, str] = os.environ) -> list[str]:
+    """Warnings for the variables that would be overrides with two underscores after the section."""
+    meant = (
+        f"{ENVIRONMENT_PREFIX}{section}__{field.alias or name}".upper()
+        for section, model in SECTIONS.items()
+        for name, field in model.model_fields.items()
+    )
+    return [
+        f"{given} is ignored; did you mean {variable}?"
+        for variable in meant
+        if (given := variable.replace("__", "_")) in env and variable not in env
+    ]
+
+
+def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]) -> dict[str, str]:
+    """Applies the overrides in the environment to the parsed file. Returns their names by key.
 
     Only names that can be meant for this file are taken: TOCSIN_DATA_DIR, and those with a double
     underscore. Other TOCSIN_ names belong to the client and to running jobs.
     """
+    overridden = {}
     for variable in sorted(env):
         keys = variable.removeprefix(ENVIRONMENT_PREFIX).lower().split("__")
         if not variable.startswith(ENVIRONMENT_PREFIX):
@@ -183,7 +213,8 @@ def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]
             if not isinstance(inner, dict):
                 continue  # reported as a fault of the section itself
             section = inner
-        section[keys[-1]] = value
+        section[keys[-1]], overridden[".".join(keys)] = value, variable
+    return overridden
 
 
 def _held_schema(text: str, faults: list[Fault]) -> int:

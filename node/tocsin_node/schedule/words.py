@@ -419,19 +419,23 @@ def _quartz_surprises(cron: CronSpec) -> Iterator[str]:
 
 
 def _step_surprises(cron: CronSpec) -> Iterator[str]:
+    texts = ["0"] * (not cron.six_fields) + cron.expression.split() + ["0"]  # as for @daily
     fields = (
-        ("minutes", cron.minutes, 60),
-        ("hours", cron.hours, 24),
-        ("seconds", cron.seconds, 60),
+        ("minutes", cron.minutes, 60, texts[1]),
+        ("hours", cron.hours, 24, texts[2]),
+        ("seconds", cron.seconds, 60, texts[0]),
     )
-    for noun, values, size in fields:
-        if len(values) < 3 or values[0] != 0:
-            continue
-        step, last = values[1], size - values[-1]
-        if values == tuple(range(0, size, step)) and last != step:
+    for noun, values, size, text in fields:
+        first = values[0]
+        if written := re.fullmatch(rf"(?:\*|\d+|\d+-{size - 1})/(\d+)", text):
+            step = int(written[1])
+        else:  # Only a longer list is meant as steps.
+            step = values[1] if len(values) > 2 and first == 0 else 0
+        last = size - values[-1] + first
+        if first < step != last and values == tuple(range(first, size, step)):
             yield (
-                f"{noun} in steps of {step} restart at 0: the last interval is {last} {noun}, not "
-                f"{step}"
+                f"{noun} in steps of {step} restart at {first}: the last interval is {last} "
+                f"{noun}, not {step}"
             )
 
 

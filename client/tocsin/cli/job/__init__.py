@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import global_options
 from tocsin.cli.job import (
     backfill,
@@ -26,8 +27,20 @@ from tocsin.cli.job import (
     validate,
 )
 
+# The sections of `tocsin job --help`. Every command must be in one.
+_GROUPS = {
+    "Define jobs": ("create", "update", "edit", "delete", "preview"),
+    "Deploy from files or code": ("validate", "diff", "apply", "export", "sync"),
+    "Inspect and control": ("list", "get", "trigger", "pause", "resume"),
+    "Look back": ("occurrences", "explain", "audit", "grid", "graph", "history"),
+    "Recover work": ("backfill", "repair", "move-runs", "dismiss"),
+}
+
 
 @click.group(
+    cls=LazyGroup,
+    lazy={},
+    sections=_GROUPS,
     commands=[
         backfill.backfill,
         changes.history,
@@ -54,7 +67,7 @@ from tocsin.cli.job import (
         update.edit,
         update.update,
         validate.validate,
-    ]
+    ],
 )
 @global_options
 def job() -> None:

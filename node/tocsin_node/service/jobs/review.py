@@ -39,6 +39,7 @@ from tocsin_node.service.jobs import script_review
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
 _RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
+_JUST_PASSED_MS = 60_000
 _PAYLOAD_BYTES_MAX = 16 * 1024  # largest payload that is parsed, on the event loop
 _NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
 _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
@@ -88,6 +89,7 @@ class Review:
         stored = self.state.job(name)
         before = None if stored is None else stored.template
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
+        found += self._of_start(name, spec, before)
         found += (*_of_payload(written), *self._of_bare_names(name, written))
         has_shebangs = self.state.schema >= _scripts.SCHEMA or not self.knows_stored
         found += script_review.warnings(spec, stored and stored.spec, has_shebangs=has_shebangs)
@@ -108,6 +110,18 @@ class Review:
             return self.related[name]
         job = self.state.job(name) if self.sees(name) else None
         return None if job is None else job.spec
+
+    def _of_start(self, name: str, spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
+        """Warns of an interval that was meant to start now. An older start only sets its phase."""
+        known = {each.start_time_ms for each in before.schedules} if before else ()
+        starts = {each.start_time_ms for each in spec.schedules if each.kind is ScheduleKind.EVERY}
+        for start_ms in sorted(filter(None, starts.difference(known))):
+            if 0 <= self.now_ms - start_ms <= _JUST_PASSED_MS:
+                at = time_text(start_ms)
+                yield (
+                    f"its first time, {at}, has already passed and gets no run; to give it one, "
+                    f"run: tocsin job backfill {name} --from {at} --to {at} --again"
+                )
 
     def _of_bare_names(self, name: str, written: job_pb2.Job) -> Iterator[str]:
         """A bare name in `after` means a job in `default`, unlike one in `needs`."""
