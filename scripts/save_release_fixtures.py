@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from scripts.write_release_archive import write_archive
 from scripts.write_release_cluster import write_cluster
 from scripts.write_release_crash import write_crash
 from scripts.write_release_shards import write_shards
@@ -74,6 +75,11 @@ def save_handover(release: Release, released: dict[str, str], folder: Path) -> N
         shutil.copytree(folder / "imported", release.data / "imported", dirs_exist_ok=True)
 
 
+def save_archive(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release.schema >= 8:
+        write_archive(release.data / "archived.tar.gz", released, folder, release.schema - 1)
+
+
 PARTS = {
     "interface": save_interface,
     "data": save_data,
@@ -81,6 +87,7 @@ PARTS = {
     "shards": save_shards,
     "crash": save_crash,
     "handover": save_handover,
+    "archive": save_archive,
 }
 
 

@@ -39,8 +39,11 @@ class Writer:
         self.variables = released | {"TOCSIN_CREDENTIALS": str(folder / "fixture/admin.cred")}
 
     def tocsin(self, *arguments: str) -> str:
+        return self.python(TOCSIN, *arguments)
+
+    def python(self, program: str, *arguments: str) -> str:
         done = subprocess.run(
-            [sys.executable, "-c", TOCSIN, *arguments],
+            [sys.executable, "-c", program, *arguments],
             cwd=self.folder,
             env=os.environ | self.variables,
             capture_output=True,

@@ -149,6 +149,8 @@ class History:
         if c.SCHEMA >= 6:  # The switch records where the results of existing jobs begin.
             await self.create("before-the-switch")
         await self.do(c.UseSchema(c.SCHEMA))
+        if c.SCHEMA >= 8 and namespace == "first":  # while no other run is old enough
+            await self.aged_runs()
         if c.SCHEMA >= 5:
             policy = access.NamespacePolicy(namespace, ("default", namespace), ("s3/",), 900, 800)
             await self.do(c.ApplyAccess(self.key(), namespaces=(policy,)))
@@ -176,6 +178,10 @@ class History:
             await self.repairs()
             await self.silent_pauses()
             await self.incidents()
+        if c.SCHEMA >= 8:
+            await self.timers()
+            await self.lasting_history()
+            await self.recovery()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -661,6 +667,80 @@ class History:
         await self.do(c.ConfirmRelayed(position))
         logged = access.AccessEvent(1, 1, self.now_ms, "ann", "0" * 16, "PauseJob", job, False)
         await self.do(c.KeepEvents(shard, (logged,)))
+
+    async def aged_runs(self) -> None:
+        """A job keeps its last result beyond the limit on runs, and its last run beyond its age."""
+        for name in "forgotten", "remembered":
+            await self.succeed(await self.trigger(await self.create(name)))
+        await self.begin_term(replace(LIMITS, finished_runs=1))
+        await self.begin_term()
+        await self.fail(await self.trigger(await self.create("aged-input")))
+        run = await self.do(c.TriggerJob(self.key(), await self.create("aged"), None))
+        await self.succeed(run.name, b"erased")
+        self.now_ms += 2_000
+        await self.begin_term(replace(LIMITS, run_retention_ms=1_000))
+        await self.begin_term()
+
+    async def timers(self) -> None:
+        job = await self.create("timers", overlap=m.Overlap.ALLOW)
+
+        async def timer(key: str, payload: bytes, days: int = 0, **options: bool) -> str:
+            later = {"delay_ms": days * m.DAY_MS, "key": key, **options}
+            return (await self.do(c.TriggerJob(self.key(), job, payload, **later))).name
+
+        waiting = await timer("replaced", b"old", 8_000)
+        await timer("replaced", b"new", 9_000)
+        await timer("replaced", b"ignored", 1, keep_existing=True)
+        await timer("cancelled", b"1", 9_000)
+        await self.do(c.CancelKey(self.key(), job, "cancelled", "not needed"))
+        await self.succeed(await timer("superseded", b"1"))
+        await timer("superseded", b"2", 9_000)
+        await self.fail(retried := await timer("retried", b"1"))
+        await self.do(c.RetryRuns(self.key(), (retried,)))
+        lease = await self.grant(retried)
+        self.now_ms += 60_000
+        await self.do(c.Expire(*lease, "the handler did not stop", b"stack"))
+        edited = replace(self.state.jobs[job].spec, priority=3)
+        planned = self.plan(planner.settle, job)
+        await self.do(c.UpdateJob(self.key(), *self.at(job), edited, *planned))
+        await self.do(c.UpdateRuns(self.key(), job, (waiting,), True))
+
+    async def lasting_history(self) -> None:
+        """Leaves failures and results that outlast the history of their jobs."""
+        await self.begin_term(replace(LIMITS, runs_per_job=1))
+        job = await self.create("undone", overlap=m.Overlap.ALLOW)
+        for _ in range(2):
+            await self.fail(await self.trigger(job))
+        up = await self.create("input", schedules=EVERY, overlap=m.Overlap.ALLOW)
+        down = await self.create("output", after=(m.After(up),))
+        for _ in range(3):
+            self.now_ms += 10_000
+            await self.do(self.fire(up))
+            await self.succeed(self.runs_of(up)[-1])
+            await self.fail(self.runs_of(down)[-1])
+        await self.do(c.DismissFailures(self.key(), down, START_MS, self.now_ms - 5_000))
+        await self.begin_term()
+
+    async def recovery(self) -> None:
+        for cause in m.PauseCause:
+            restored = c.RestoredJob(START_MS, 3, cause, "why")
+            await self.do(replace(self.creation(f"returned-{cause.lower()}"), restored=restored))
+        up = await self.create("handled", schedules=EVERY)
+        needs = {"needs": (m.Need(up),), "needs_timeout_ms": 9_000 * m.DAY_MS}
+        down = await self.create("unhurried", schedules=EVERY, **needs)
+        self.now_ms += 10_000
+        await self.do(self.fire(up), self.fire(down))
+        for stop in True, False, True:
+            await self.do(c.SwitchTimeouts(tuple(self.runs_of(down)), self.state.index, stop))
+        plan, runs = self.plan(planner.settle, up)[1], tuple(self.runs_of(up))
+        await self.do(c.SkipHandled(self.key(), *self.at(up), plan, runs=runs))
+        scope = m.ScopeKind.NAMESPACE, f"{self.namespace}-restored"
+        await self.do(c.PauseGate(self.key(), *scope, True, "why", cause=m.PauseCause.RESTORE))
+        uses = tuple((token, self.now_ms) for token in self.state.access.tokens)
+        await self.do(c.RecordActivity(uses, self.now_ms))
+        name = f"{self.namespace}-offboarded"
+        for policy in access.NamespacePolicy(name, (name,)), access.NamespacePolicy(name):
+            await self.do(c.ApplyAccess(self.key(), namespaces=(policy,)))
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

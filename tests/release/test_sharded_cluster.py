@@ -35,16 +35,17 @@ ADDRESS = re.compile(r"127\.1\.\d+\.\d+:(\d+)")
 class Unpacked(Scratch):
     """The archived node, moved to a loopback host of its own and to a running issuer."""
 
-    def __init__(self, folder, release, issuer):
+    def __init__(self, folder, archive, issuer=None):
         super().__init__(folder, ["n1"], None)
-        archive = release.data / "sharded.tar.gz"
         subprocess.run(["tar", "-xmf", archive, "--no-same-owner", "-C", folder], check=True)
         self.credentials, self.config = folder / "fixture/admin.cred", self.config_of("n1")
         self.expected = json.loads((folder / "expected.json").read_text())
         host, port = address().split(":")
         offset = int(port) - int(ADDRESS.search(self.config.read_text())[1])
         for file in (*folder.rglob("cluster.yaml"), *folder.rglob("*.cred")):
-            text = file.read_text().replace(self.expected["issuer"], issuer.url)
+            text = file.read_text()
+            if issuer is not None:
+                text = text.replace(self.expected["issuer"], issuer.url)
             file.write_text(ADDRESS.sub(lambda old: f"{host}:{int(old[1]) + offset}", text))
         self.shift_s = round(self.expected["time"] + DOWNTIME_S - time.time())
         self.clock = shifted_clock(folder, self.shift_s)
@@ -62,7 +63,10 @@ class Unpacked(Scratch):
 
 @pytest.fixture
 def cluster(tmp_path, release, issuer, monkeypatch):
-    scratch = Unpacked(tmp_path, release, issuer)
+    yield from unpacked(Unpacked(tmp_path, release.data / "sharded.tar.gz", issuer), monkeypatch)
+
+
+def unpacked(scratch, monkeypatch):
     shift_s = scratch.shift_s
     monkeypatch.setattr(time, "time_ns", lambda real=time.time_ns: real() + shift_s * 10**9)
     try:
@@ -76,14 +80,14 @@ def start(cluster):
     cluster.until_listening("n1")
 
 
-def assert_whole(cluster):
-    """Call it before a worker runs. A reason for waiting depends on the time and the workers."""
-    expected = cluster.scratch.expected
+def assert_whole(cluster, expected=None):
+    """Call it before a worker runs. Whether and why a run waits depends on the time."""
+    expected = expected or cluster.scratch.expected
     assert output(cluster, "job", "export") == expected["jobs"]
     found = {run["name"]: run for run in json.loads(output(cluster, "run", "list", "-o", "json"))}
     assert found.keys() == {run["name"] for run in expected["runs"]}
     for old in expected["runs"]:
-        kept = {key: value for key, value in old.items() if key != "stateReason"}
+        kept = {key: value for key, value in old.items() if key not in ("stateReason", "deferred")}
         assert without_new_keys(found[old["name"]], kept) == kept
 
 

@@ -25,6 +25,7 @@ from tocsin_node.security.provision import secure_in_place
 CONTENT = {each: json.loads((each.data / "content.json").read_text()) for each in RELEASES}
 # (released type, released field) -> current name, for a field renamed without a change of meaning.
 RENAMED_FIELDS = {}
+NUMBERED_ENUMS = {"Extra": "extra", "KeyState": "key_state"}  # and the fields that store them
 
 
 def differences(records, expected, actual, path=""):
@@ -69,6 +70,17 @@ def words(value):
             yield from words(each)
 
 
+def stored_in(value, records, field):
+    """Yields the value of a field in every record of recorded content."""
+    if isinstance(value, dict):
+        for name, values in value.items():
+            if name in records and field in records[name]["fields"]:
+                yield values[records[name]["fields"].index(field)]
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from stored_in(each, records, field)
+
+
 def final_jobs(release):
     """The uid of each job that exists at the end."""
     (chunk,) = CONTENT[release]["final"]["jobs"]
@@ -105,7 +117,11 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
     # Only the shards in `sharded.tar.gz` have an id, and the home shard relays nothing.
     elsewhere = {"shard", "relay_copies", "relay_outbox", "relay_dropped"}
     assert set(formats["sections"]) - set(content["snapshot"]) <= elsewhere
-    values = {value for each in formats["enums"].values() for value in each}
+    enums = dict(formats["enums"])
+    for name in enums.keys() & NUMBERED_ENUMS:
+        found = stored_in(content["snapshot"], formats["records"], NUMBERED_ENUMS[name])
+        assert set(found) == set(enums.pop(name))
+    values = {value for each in enums.values() for value in each}
     unused = {"job", "key"}  # scopes that are never stored
     if release.schema >= 6:  # A state keeps only its newest move, in one step.
         unused |= {"founding", "running", "copying", "installing", "discarded", "purged"}

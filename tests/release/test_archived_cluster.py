@@ -1,0 +1,86 @@
+"""A release's held schema, timers and archive open whole; see scripts/write_release_archive.py."""
+
+import json
+import shutil
+
+import pytest
+
+from tests.release.test_secured_cluster import events, output
+from tests.release.test_sharded_cluster import (
+    Unpacked,
+    assert_whole,
+    start,
+    unpacked,
+    without_new_keys,
+)
+from tests.support.released import RELEASES
+from tests.support.upgrades import until_schema
+from tocsin import FailedPrecondition
+from tocsin_node.core.command import SCHEMA
+
+pytestmark = pytest.mark.parametrize("release", RELEASES[4:], ids=str)
+
+
+@pytest.fixture
+def cluster(tmp_path, release, monkeypatch):
+    yield from unpacked(Unpacked(tmp_path, release.data / "archived.tar.gz"), monkeypatch)
+
+
+def assert_kept(found, recorded):
+    assert len(found) == len(recorded) > 0
+    assert list(map(without_new_keys, found, recorded)) == recorded
+
+
+async def reminders(cluster, admin, waiting):
+    """Starts a worker, and returns what it did once only this many runs are left waiting."""
+    if "worker" not in cluster.scratch.processes:
+        cluster.scratch.start("worker", ["-m", "tocsin", "worker", "shell", "--pass-env=EFFECTS"])
+
+    async def have_run():
+        runs = [run async for run in admin.list_runs("default/remind")]
+        return sum(run.end_time is None for run in runs) == waiting
+
+    await cluster.until("the due timers have run", have_run)
+    return sorted(cluster.scratch.effects_file.read_text().split())
+
+
+@pytest.mark.parametrize("is_held", [False, True], ids=["upgraded", "held"])
+async def test_timers_and_the_archive_open_whole(cluster, release, is_held):
+    scratch, expected = cluster.scratch, cluster.scratch.expected
+    scratch.environment["n1"] = {"TOCSIN_HOLD_SCHEMA": str(release.schema)} if is_held else {}
+    start(cluster)
+    async with scratch.client("fixture/admin.cred") as admin:
+        await until_schema(cluster, admin, release.schema if is_held else SCHEMA, ["n1"])
+        assert_whole(cluster)
+        archived = events(output(cluster, "run", "export", "--archived"))
+        assert_kept(archived, events(expected["archived"]))
+        evicted = {run["name"] for run in archived} - {run["name"] for run in expected["runs"]}
+        assert "default/report/manual-one" in evicted
+        for job, changes in expected["history"].items():
+            assert_kept(json.loads(output(cluster, "job", "history", job, "-o", "json")), changes)
+
+        assert await reminders(cluster, admin, waiting=1) == ["held", "new"]
+        run = await admin.trigger("remind", key="tomorrow", params={"word": "moved"})
+        assert run.name in {each["name"] for each in expected["runs"]}
+        assert await reminders(cluster, admin, waiting=0) == ["held", "moved", "new"]
+
+
+@pytest.mark.parametrize("source", ["folder", "backup"])
+async def test_what_the_release_wrote_during_a_hold_stays_held_until_finalized(cluster, source):
+    scratch, held = cluster.scratch, cluster.scratch.expected["held"]
+    shutil.rmtree(data := scratch.config.with_name("data"))
+    if source == "folder":
+        (scratch.folder / "held").rename(data)
+    else:
+        output(cluster, "restore", scratch.folder / "last-held.tocsin")
+    scratch.environment["n1"] = {"TOCSIN_HOLD_SCHEMA": str(held["schema"])}
+    start(cluster)
+    async with scratch.client("fixture/admin.cred") as admin:
+        await cluster.leader(admin)
+        assert_whole(cluster, held)
+        with pytest.raises(FailedPrecondition, match="holds an older one"):
+            await admin.trigger("remind", key="k", delay="1d")
+        await admin.finalize_upgrade()
+        await until_schema(cluster, admin, SCHEMA, ["n1"])
+        assert (await admin.trigger("remind", key="k", delay="1d")).key == "k"
+        assert await reminders(cluster, admin, waiting=1) == ["held"]
