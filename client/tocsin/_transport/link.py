@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from tocsin._transport import retry
+from tocsin._transport.schemas import Confirmed
 
 if TYPE_CHECKING:
     from tocsin._transport.channel import Stubs
@@ -50,6 +51,7 @@ class Link:
         self.address = address
         self.stubs = stubs
         self.term = 0  # as last reported on this connection
+        self.confirmed = Confirmed()
         self.led_at = -math.inf  # when the node last confirmed that it leads
         self.calls = 0  # in progress; closing the channel would cancel them
         self._on_silence = on_silence

@@ -34,9 +34,13 @@ class ServiceCalls:
 
     _pool: Router
     timeout: float
-    _schema = 0  # the highest schema that every node is known to support
     # By schema: when it was last probed, and an event that is set once that probe has ended.
     _schema_probes: dict[int, tuple[float, asyncio.Event]]
+
+    @property
+    def _schema(self) -> int:
+        """The schema that the cluster was last seen to use. The pool checks it for each try."""
+        return self._pool.caller.schemas.expected
 
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         """Has one shard alone answer the calls that are made in the block."""
@@ -95,7 +99,7 @@ class ServiceCalls:
                 reason="SCHEMA_TOO_OLD",
                 hint="upgrade every node",
             ) from error
-        self._schema = max(self._schema, schema)
+        self._pool.caller.schemas.expect(schema)
 
 
 class _Pages(AsyncIterator[Any]):

@@ -187,8 +187,10 @@ class _Batcher:
         while not reading.done():
             if not self._sent and (reason := stream.unneeded_relay()):
                 return reason
+            if self._queue and (failure := await stream.confirm_schema()):
+                return failure
             self._wake.clear()
-            message = self._next_message()
+            message = self._next_message(stream)
             try:
                 if message is not None:
                     async with asyncio.timeout(retry.TRY_TIMEOUT):
@@ -205,7 +207,7 @@ class _Batcher:
                 break  # the reader gets the cause
         return await reading
 
-    def _next_message(self) -> job_pb2.StreamTriggersRequest | None:
+    def _next_message(self, stream: TriggerStream) -> job_pb2.StreamTriggersRequest | None:
         """Batches queued triggers. A new stream sends only one message until it is answered."""
         if len(self._sent) >= (UNANSWERED_MAX if self._answered else 1):
             return None
@@ -218,8 +220,13 @@ class _Batcher:
             if answer.done():
                 continue  # its caller has given up
             # A batched trigger has the fields of both single calls, under the same numbers.
-            size_bytes += message.triggers.add().MergeFromString(request.SerializeToString())
-            asked.append((request, answer))
+            trigger = message.triggers.add()
+            size_bytes += trigger.MergeFromString(request.SerializeToString())
+            if stream.may_carry(trigger):
+                asked.append((request, answer))
+            else:  # A single call may need an older schema, and is checked too.
+                del message.triggers[-1]
+                _settle(answer, None)
         if not asked:
             return None
         if not self._sent:

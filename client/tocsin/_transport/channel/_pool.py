@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 from google.rpc import status_pb2
 
+from tocsin._newer_fields import newest_field
 from tocsin._transport import call_queue, discovery, partial
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
@@ -37,6 +38,7 @@ from tocsin._transport.directory import OWNER, SHARD, SHARD_AWARE
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
+from tocsin._transport.schemas import Schemas
 from tocsin._transport.search import (
     LEADER_ADDRESS,
     LEADER_ID,
@@ -49,6 +51,7 @@ from tocsin.errors import ApiError
 from tocsin.v1 import cluster_pb2
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
     from grpc.aio import UnaryStreamMultiCallable, UnaryUnaryMultiCallable
 
 log = logging.getLogger("tocsin")
@@ -102,6 +105,7 @@ class Caller:
         self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
         self.uniform = uniform
         self.dial = dial
+        self.schemas = Schemas()
         self._wall_ms = wall_ms
         # First send time by request ID, in UTC ms. OrderedDict evicts its oldest faster than dict.
         self._sent: OrderedDict[str, int] = OrderedDict()
@@ -523,6 +527,8 @@ class Pool:
         if link is None or link.address != self.nodes[node]:
             self._retire(node)
             self._links[node] = link = self._new_link(node)
+        elif link.confirmed.schema and not link.is_connected():
+            link.confirmed.forget()  # Its next use reconnects, perhaps to another release.
         return link
 
     def _new_link(self, node: str) -> Link:
@@ -573,17 +579,51 @@ class Pool:
     ) -> _Resp | Failure:
         """Makes one try at a node. If it is `pinned` to that node, silence starts no failover."""
         link = self._link(node)
+        known, highest = link.confirmed.schema, self._caller.schemas.highest
+        if known < highest and (field := newest_field(cast("Message", request), known)):
+            since = time.monotonic()
+            if failure := await self.confirm(link, field.schema, within, pinned=pinned):
+                if failure.reason != "SCHEMA_TOO_OLD" or "held_by" in failure.metadata:
+                    return failure
+                message = f"a node is too old for the field {field.name}"
+                return replace(failure, message=message, hint="upgrade every node")
+            within -= time.monotonic() - since
+        first_sent = self._caller.first_sent(request)
+        metadata = (*self._call_metadata(), *first_sent, *partial.metadata())
+        return await self._send(link, method, request, metadata, within, pinned=pinned)
+
+    async def confirm(
+        self, link: Link, schema: int, within: float, *, pinned: bool = False
+    ) -> Failure | None:
+        """Asks on one connection whether the group uses a schema; see _transport/schemas.py."""
+        request, metadata = cluster_pb2.RequireSchemaRequest(schema=schema), self._metadata()
+        result = await self._send(
+            link, lambda s: s.cluster.RequireSchema, request, metadata, within, pinned=pinned
+        )
+        if not isinstance(result, Failure):
+            return None
+        if result.code == "UNIMPLEMENTED":
+            result = replace(result, code="FAILED_PRECONDITION", reason="SCHEMA_TOO_OLD")
+        if result.reason == "SCHEMA_TOO_OLD":
+            self._caller.schemas.expected = 0
+        return result
+
+    async def _send(
+        self,
+        link: Link,
+        method: Unary[_Req, _Resp],
+        request: _Req,
+        metadata: Metadata,
+        within: float,
+        *,
+        pinned: bool,
+    ) -> _Resp | Failure:
         watched = link.is_watched and not pinned
         if not watched:
             within = min(within, _retry.TRY_TIMEOUT)
-        first_sent = self._caller.first_sent(request)
         link.calls += 1
         try:
-            call = method(link.stubs)(
-                request,
-                timeout=max(within, 0.001),
-                metadata=(*self._call_metadata(), *first_sent, *partial.metadata()),
-            )
+            call = method(link.stubs)(request, timeout=max(within, 0.001), metadata=metadata)
             async with link.waiting(limited=True) if watched else contextlib.nullcontext():
                 response = await call
             link.succeeded()
@@ -591,9 +631,11 @@ class Pool:
             self._learn_from(link, *sources, request=request)
             partial.note(sources[1])
         except (grpc.aio.AioRpcError, Superseded, TimeoutError) as error:
-            return self._decode(node, error)
+            return self._decode(link.node, error)
         finally:
             link.calls -= 1
+        if isinstance(request, cluster_pb2.RequireSchemaRequest):
+            link.confirmed.note(request.schema)
         return response
 
     def _metadata(self) -> Metadata:

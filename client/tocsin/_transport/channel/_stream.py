@@ -8,12 +8,16 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
 
+from tocsin._newer_fields import newest_field
+from tocsin._transport import retry
 from tocsin._transport.channel._grpc import Stubs
 from tocsin._transport.link import Superseded
 from tocsin._transport.retry import Failure
 from tocsin.v1 import job_pb2, worker_pb2
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
     from tocsin._transport.channel._pool import Pool
 
 _RELAY = "tocsin-relay"
@@ -38,6 +42,20 @@ class Stream(Generic[_Req, _Resp]):
         self._link.calls += 1
         self._open = True
         self._answered = False
+        self._schemas, self._schema = pool._caller.schemas, self._link.confirmed.schema
+
+    async def confirm_schema(self) -> Failure | None:
+        """Has the node confirm the schema that the client expects. A refusal is no failure."""
+        if (schema := self._schemas.expected) <= self._schema:
+            return None
+        failure = await self._pool.confirm(self._link, schema, retry.TRY_TIMEOUT)
+        if failure is None:
+            self._schema = schema
+        return failure if failure and failure.reason != "SCHEMA_TOO_OLD" else None
+
+    def may_carry(self, message: Message) -> bool:
+        """Whether the node is known to read all of a message, or of a part of one."""
+        return self._schema >= self._schemas.highest or not newest_field(message, self._schema)
 
     async def read(self) -> _Resp | None:
         """The next message; None when the node ended the stream. Raises StreamBroken."""
