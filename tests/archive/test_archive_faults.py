@@ -216,6 +216,23 @@ async def test_a_deleted_archive_is_logged_and_begins_again(tmp_path, caplog):
         config.archive_dir("n1").rename(tmp_path / "trash")
         await until(lambda: holds(group, results))
         assert "deleted or replaced" in caplog.text
+        assert "was deleted" in alarm(group)  # No other node has a copy.
+    async with api.running(config) as cluster:
+        await until(lambda: holds(cluster.servers["n1"].group, results))
+        assert not alarm(cluster.servers["n1"].group)
+
+
+async def test_the_alarm_for_a_deleted_file_ends_with_its_refill(tmp_path, monkeypatch):
+    config = api.config(tmp_path, 3, more=ON)
+    async with api.running(config) as cluster, working(addresses(cluster)) as (_, execute):
+        results, group = await execute(1), cluster.servers["n1"].group
+        await until(lambda: holds(group, results))
+        with monkeypatch.context() as patch:
+            patch.setattr(upkeep.Upkeep, "_refill", lambda *_: asyncio.sleep(0))
+            (config.archive_dir("n1") / "archive-1.db").unlink()
+            await until(lambda: "was deleted" in alarm(group))
+        await until(lambda: not alarm(group))
+        assert await holds(group, results)
 
 
 async def test_offboarding_reaches_a_shard_and_empties_the_shared_file(tmp_path):
@@ -289,5 +306,8 @@ def test_doctor_suggests_an_archive_and_warns_of_gaps_and_nodes_without_one(caps
     assert check(None) == []
     levels = [each.level for each in check(on, off, replace(on, gap_count=1))]
     assert levels == ["ok", "warning", "warning"]
+    (over,) = check(replace(on, size_bytes=18 << 20, max_size_bytes=16 << 20))
+    assert (over.level, "raise archive.size" in over.fix) == ("warning", True)
+    assert check(replace(on, size_bytes=18 << 20, max_size_bytes=20 << 20))[0].level == "ok"
     _print(check(off, off), wide=False)
     assert "archive: {enabled: true}" in capsys.readouterr().out

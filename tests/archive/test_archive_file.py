@@ -270,3 +270,55 @@ def test_a_newer_format_is_left_alone(file, tmp_path):
     with pytest.raises(Unavailable, match="a newer release"):
         runs(file)
     assert [path.name for path in (tmp_path / "archive").iterdir()] == ["archive-1.db"]
+
+
+def test_a_file_that_missed_an_offboarding_removes_what_its_peer_removed(m, file):
+    first = create(m, "a/gone")
+    write(file, first)
+    with contextlib.closing(Database()) as peer:
+        write(peer, first, delete(m, "a/gone"))
+        mark_ms = m.now_ms
+        write(peer, create(m, "b/later"))
+        peer.run(removing.offboard, "a", mark_ms, 0)
+        ((job, uid, *_),) = file.run(removing.current_jobs, "")
+        file.run(removing.end_jobs, [(job, uid)], m.now_ms)
+        file.run(removing.offboard, "a", mark_ms, 0)
+        assert rows(file, "SELECT job FROM definitions") == [("a/gone",)]  # It may have been kept.
+        cursor = Cursor(0, first.spans[0].to_ms, m.now_ms, file=peer.file_id())
+        while cursor is not None:
+            page = peer.run(reading.page, cursor)
+            write(file, page.batch)
+            cursor = page.following
+    file.run(removing.offboard, "a", mark_ms, 0)
+    assert rows(file, "SELECT job FROM definitions") == [("b/later",)]
+
+
+def test_current_definitions_over_the_size_leave_other_teams_some_runs(m, file):
+    write(file, create(m), succeed(m))
+    for number in range(40):
+        m.create(f"big/j{number}", payload=bytes(50_000))
+        write(file, last_entry(m), size_bytes=1_000_000)
+    assert file.size_bytes() > 2_000_000
+    assert len(runs(file)) == 1
+
+
+def test_removed_runs_leave_neither_bytes_nor_space_in_the_files(m, tmp_path):
+    with contextlib.closing(Database(tmp_path)) as file:
+        write(file, create(m), *(succeed(m, result=b"card-4242" * 5_000) for _ in range(30)))
+        write(file, delete(m))
+        file.run(removing.compact)
+        held = b"".join(path.read_bytes() for path in tmp_path.iterdir())
+        assert b"card-4242" not in held
+        assert len(held) < 300_000
+
+
+def test_a_deleted_file_takes_its_log_with_it(m, tmp_path):
+    with (
+        contextlib.closing(Database(tmp_path)) as file,
+        contextlib.closing(Database(tmp_path)) as other,
+    ):
+        write(file, create(m))
+        assert rows(other, "SELECT job FROM definitions") == [(NAME,)]
+        (tmp_path / "archive-1.db").unlink()
+        write(file, succeed(m))
+        assert not list(tmp_path.glob("archive-1.*"))

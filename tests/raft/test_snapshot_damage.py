@@ -201,3 +201,10 @@ def test_a_zeroed_backup_is_reported_as_damaged(tmp_path):
     zero_body(newer.path)
     with pytest.raises(SnapshotDamaged):
         backups.check(newer.path)
+
+
+def test_a_truncated_backup_is_reported_as_cut_short(tmp_path):
+    _, _, newer = two_snapshots(tmp_path / "s", DISK)
+    newer.path.write_bytes(newer.path.read_bytes()[:-50])
+    with pytest.raises(SnapshotDamaged, match="may be cut short"):
+        backups.check(newer.path)

@@ -63,6 +63,7 @@ class Archive:
         self._changing = asyncio.Lock()
         self._overdue_index = 0  # a flush has waited in vain for the entries up to this one
         self._problem = ""
+        self._lost_since_ms: int | None = None  # where a deleted file's unbroken history began
         self._progress_ms = 0  # elapsed time of the last write
         replica.alarms.add("archive", self._alarms)
         if replica.config.archive.enabled:
@@ -126,7 +127,13 @@ class Archive:
         found = await self.read(reading.contents)
         if self.contents.file not in ("", found.file):
             log.warning("the archive's file was deleted or replaced; filling a new one")
+            if not found.set_aside and self._lost_since_ms is None:
+                self._lost_since_ms = max((s.from_ms for s in self.contents.spans), default=0)
         self.contents = found
+        if self._lost_since_ms is not None and found.spans:
+            oldest_ms = self._replica.state.time_ms - self._replica.config.archive.retention_ms
+            if max(span.from_ms for span in found.spans) <= max(self._lost_since_ms, oldest_ms):
+                self._lost_since_ms = None
         return found
 
     async def flush(self, timeout_s: float) -> bool:
@@ -228,6 +235,11 @@ class Archive:
             yield f"{subject} cannot be written: its process or disk does not respond"
         elif self._feed.has_overflowed:
             yield f"{subject} cannot keep up; it needs more CPU or a faster disk"
+        if self._lost_since_ms is not None:
+            yield (
+                f"{subject} was deleted, so a new one is filled from the other nodes; "
+                "if none has a copy, restart the node to clear this alarm"
+            )
         if path := self.contents.set_aside:
             yield (
                 f"{subject} was damaged or another cluster's, so a new one is filled from the "

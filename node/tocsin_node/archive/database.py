@@ -27,6 +27,7 @@ _FILE = re.compile(r"archive-([0-9]{1,9})\.db")
 # `synchronous = NORMAL` may lose the last transactions with the power, together with their spans.
 _SETTINGS = """
 PRAGMA synchronous = NORMAL;
+PRAGMA secure_delete = ON;
 PRAGMA cache_size = -32768;
 PRAGMA wal_autocheckpoint = 8192;
 PRAGMA journal_size_limit = 67108864;
@@ -144,9 +145,7 @@ class Database:
         self.close()
         if self._folder is not None:
             self._create(self._number + 1)
-            for path in self._folder.iterdir():
-                if (found := _FILE.match(path.name)) and int(found[1]) < self._number:
-                    path.unlink(missing_ok=True)
+            self._remove_below(self._number)
 
     def unused_file(self) -> str:
         path = self._folder and self._path(self._number - 1)
@@ -169,7 +168,14 @@ class Database:
         number = max((int(found[1]) for found in names if found), default=0)
         if not number:
             self._create(number := self._number + 1)
+            self._remove_below(number)  # A deleted file may have left its write-ahead log.
         return number, self._path(number).stat().st_ino
+
+    def _remove_below(self, number: int) -> None:
+        assert self._folder is not None
+        for path in self._folder.iterdir():
+            if (found := _FILE.match(path.name)) and int(found[1]) < number:
+                path.unlink(missing_ok=True)
 
     def _create(self, number: int) -> None:
         with contextlib.suppress(FileExistsError):

@@ -5,13 +5,15 @@ from __future__ import annotations
 import sqlite3
 
 from tocsin_node.archive import reading
-from tocsin_node.archive.database import Database
+from tocsin_node.archive.database import LOCK_WAIT_S, Database
 from tocsin_node.archive.records import Floor
 from tocsin_node.archive.writing import mark_gone, raise_floor
 from tocsin_node.core.sharding import HOME
 
 STEP_ROWS = 6_000  # as many as a batch of the feed can have, since the two take turns
 EVICTED_SHARE = 0.02  # of the largest namespace, before the sizes are compared again
+# Current definitions cannot be evicted. History keeps this share of the size even if they fill it.
+HISTORY_SHARE = 0.1
 _AGES_FROM = {"runs": "end_ms", "definitions": "replaced_ms"}
 
 
@@ -28,13 +30,30 @@ def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:
         if _sweep(sql) or _expire(sql, oldest_ms):
             return True
         left = STEP_ROWS
-        while database.size_bytes() > size_bytes and (count := _evict(sql)):
+        while _is_over(database, size_bytes) and (count := _evict(sql)):
             if (left := left - count) <= 0:
                 return True
     if database.value("PRAGMA freelist_count") < STEP_ROWS:
         return False
     database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
     return True
+
+
+def _is_over(database: Database, size_bytes: int) -> bool:
+    return database.size_bytes() > size_bytes and bool(
+        database.value("SELECT total(bytes) > ? FROM usage", size_bytes * HISTORY_SHARE)
+    )
+
+
+def compact(database: Database) -> None:
+    """Frees unused pages, and empties the write-ahead log, which still holds removed records."""
+    database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
+    # Writers wait while the checkpoint waits for a reader, so it gives up soon.
+    database.sql.execute("PRAGMA busy_timeout = 100")
+    try:
+        database.value("PRAGMA wal_checkpoint(TRUNCATE)")
+    finally:
+        database.sql.execute(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1_000:.0f}")
 
 
 def _sweep(sql: sqlite3.Connection) -> bool:
@@ -117,11 +136,15 @@ def offboard(database: Database, namespace: str, time_ms: int, skew_ms: int) -> 
     """Removes the definitions of jobs that were created by then. True if more may be left.
 
     If one of those jobs still existed, the policy may have been removed by mistake, so all stay.
+    A floor at that time or later may come from a peer that has removed them with their deletions.
+    An end that `end_jobs` estimated then proves nothing, and only a later version does.
     """
     old = "SELECT rowid FROM definitions WHERE job > ? AND job < ? AND create_ms <= ?"
     bounds = f"{namespace}/", f"{namespace}0", time_ms  # "0" is the character after "/"
     with database.transaction() as sql:
-        kept = f"{old} AND (replaced_ms ISNULL OR replaced_ms > ?) LIMIT 1"
+        floor = "SELECT floor_ms FROM usage WHERE kind = 'definitions' AND namespace = ?"
+        column = "time_ms" if (database.value(floor, namespace) or 0) >= time_ms else "replaced_ms"
+        kept = f"{old} AND (replaced_ms ISNULL OR {column} > ?) LIMIT 1"
         if database.value(kept, *bounds, time_ms + skew_ms):
             return False
         step = f"DELETE FROM definitions WHERE rowid IN ({old} LIMIT {STEP_ROWS})"  # noqa: S608

@@ -24,6 +24,7 @@ from tocsin_node.runtime.tasks import keep_running
 PAUSE_S = 2.0
 ASK_EVERY_MS = 30_000
 COMPARE_EVERY_MS = 3_600_000
+COMPACT_EVERY_MS = 30_000
 SHARD_SKEW_MS = 60_000  # the cluster times of two shards differ by less
 RUNS_AT_ONCE = 2_000
 
@@ -44,7 +45,8 @@ class Upkeep:
     def __init__(self, replica: Replica, archive: Archive, members: Members) -> None:
         self._replica, self._archive, self._members = replica, archive, members
         self._shard = replica.config.shard_id
-        self._ask_ms = self._compare_ms = 0  # the elapsed times at which these are next due
+        # The elapsed times at which these are next due.
+        self._ask_ms = self._compare_ms = self._compact_ms = 0
         self._offboarded: dict[str, Offboarding] = {}  # the marks that have been applied
         self._imports_again = False
         self._tasks: list[asyncio.Task[None]] = []
@@ -81,6 +83,9 @@ class Upkeep:
                         is_due = await archive.change(removing.offboard, name, time_ms, skew_ms)
             done.clear()
             done.update(marks)
+        if (now_ms := self._replica.clock.elapsed_ms()) >= self._compact_ms:
+            self._compact_ms = now_ms + COMPACT_EVERY_MS
+            await archive.change(removing.compact)
 
     async def _fill(self) -> None:
         now_ms = self._replica.clock.elapsed_ms()

@@ -3,11 +3,14 @@
 The limits come from the leader's configuration, and a new cluster has defaults. A cluster created
 before these limits existed gets no defaults, so that an upgrade drops no data. This module also
 registers the alarm that is raised when any replicated limit is reached.
+
+Runs and outputs are evicted only when an entry is applied, so an idle leader writes one if needed.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import secrets
 from collections.abc import Iterator
 
@@ -26,6 +29,8 @@ DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20
 # instead of a new command field, because members on older releases must be able to read a cluster's
 # first log entry.
 _GETS_DEFAULTS = "000000b5"
+EXPIRY_GRACE_MS = 1_000  # On a busy cluster, another entry evicts an expired run within this time.
+EXPIRY_CHECK_MS = 3_600_000  # the longest sleep, because cluster time can be set forward
 
 log = logging.getLogger(__name__)
 
@@ -56,12 +61,14 @@ def limit_warnings(replica: Replica) -> list[str]:
 
 
 class ByteLimitKeeper(LeaderLoop):
-    """Stores the limits once all members support them, and evicts run outputs that exceed them."""
+    """Stores the limits once all members support them, and evicts excess outputs and old runs."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("byte limits")
         self._replica = replica
         self._schema = replica.state.schema
+        self._expiry_ms = math.inf  # the one that the loop is waiting for
+        self._warnings: list[str] = []  # those that this term has logged
         replica.subscribe(self._on_changes)
         replica.alarms.add("limits", lambda: limit_alarms(replica.state), leader_only=True)
 
@@ -69,20 +76,37 @@ class ByteLimitKeeper(LeaderLoop):
         if changes.state.schema != self._schema or has_excess_output(changes.state):
             self._schema = changes.state.schema
             self._wake.set()
+        elif self._loop is not None and _expiry_ms(changes.state) < self._expiry_ms:
+            self._wake.set()
+
+    def _on_start(self) -> None:
+        self._warnings = []
 
     async def _pass(self) -> None:
         replica = self._replica
-        wanted = wanted_limits(replica)
+        wanted, self._expiry_ms = wanted_limits(replica), _expiry_ms(replica.state)
+        left_ms = self._expiry_ms - replica.clock.now_ms()
         if replica.state.schema < SetByteLimits.schema:
             await self._wake.wait(None)
-        elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
-            # Each `SetByteLimits` also evicts some run outputs that exceed the limit, so it is
-            # proposed again until the remaining outputs fit.
+        elif (
+            wanted != replica.state.byte_limits or has_excess_output(replica.state) or left_ms <= 0
+        ):
+            # Each entry evicts only some outputs and runs, so this repeats until none is left.
             await replica.execute(SetByteLimits(wanted), reserved=True)
         else:
-            for warning in limit_warnings(replica):
-                log.warning("%s", warning)
-            await self._wake.wait(None)
+            if (warnings := limit_warnings(replica)) != self._warnings:
+                self._warnings = warnings
+                for warning in warnings:
+                    log.warning("%s", warning)
+            await self._wake.wait(None if math.isinf(left_ms) else min(left_ms, EXPIRY_CHECK_MS))
+
+
+def _expiry_ms(state: State) -> float:
+    """When an entry is needed to evict the oldest finished run."""
+    if state.transfers.is_installing or not (names := state.finished.oldest(1)):
+        return math.inf
+    end_ms = state.runs[names[0]].stage.end_time_ms or 0
+    return end_ms + state.limits.run_retention_ms + EXPIRY_GRACE_MS
 
 
 def limit_alarms(state: State) -> Iterator[str]:

@@ -324,7 +324,8 @@ class SnapshotStore:
             start = size - _FOOTER.size
             footer = self._disk.read_at(fd, _FOOTER.size, max(start, 0))
         if start < 0 or zlib.crc32(footer[:-4]) != int.from_bytes(footer[-4:], "little"):
-            raise SnapshotDamaged(path, max(start, 0), "its footer does not match its checksum")
+            why = "its footer is missing or wrong, so the file may be cut short"
+            raise SnapshotDamaged(path, max(start, 0), why)
         _, digest, _ = _FOOTER.unpack(footer)
         return Snapshot(path, header.at, header.term, size, digest, header.configuration)
 
