@@ -80,7 +80,8 @@ async def test_as_job_has_the_declared_options_and_outlives_a_sync(cluster, clie
     assert worker.sync(client).warnings == ()
     stored = client.get_job("mail/c7")
     assert (stored.retry_policy.max_attempts, stored.priority) == (9, 3)
-    assert (stored.labels, stored.schedules[0].time_zone) == ({"team": "a"}, "Asia/Tokyo")
+    assert stored.labels == {"team": "a", "tocsin.owner": "application"}
+    assert stored.schedules[0].time_zone == "Asia/Tokyo"
     await cluster.serve(worker)
     await cluster.advance("1d")
     assert [run.result_json for run in await cluster.runs("mail/c7")] == [["c7", "long"]]
@@ -142,7 +143,7 @@ def test_deleting_by_filter_spares_a_job_that_changed_after_the_plan(client, mon
     assert "default/b will no longer trigger default/c" in done.stderr
 
 
-@pytest.mark.parametrize("words", ["", "--filter=", "--filter AND", "a --filter *", "a --dry-run"])
+@pytest.mark.parametrize("words", ["", "--filter=", "--filter AND", "a --filter *"])
 def test_deleting_needs_either_names_or_a_filter(client, words):
     client.apply_job("a", handler="h")
     assert (tocsin(client, f"job delete {words} --yes").exit_code, names(client)) == (2, ["a"])

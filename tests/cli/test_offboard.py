@@ -64,7 +64,7 @@ async def test_only_the_team_is_removed_and_a_repeat_does_nothing(site):
     for warning in ("blue/report runs after red/load", "blue-worker keeps worker:shared"):
         assert f"warning: {warning}" in result.stderr
     again = await run(site, "red")
-    assert (again.exit_code, json.loads(again.stdout)) == (0, {"changes": []})
+    assert (again.exit_code, json.loads(again.stdout)["changes"]) == (0, [])
 
 
 async def test_it_can_be_interrupted_after_every_step(site, monkeypatch):

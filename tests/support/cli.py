@@ -250,8 +250,11 @@ class FakeClient:
             if any(after.job == self._full(name) for after in job.after)
         ]
 
-    def delete_job(self, name: str, *, cancel_active_runs: bool = False) -> None:
-        self._note("delete_job", name, cancel_active_runs=cancel_active_runs)
+    def count_losses(self, jobs=(), *, runs=(), **_: Any) -> dict[str, types.Losses]:
+        return dict.fromkeys([*jobs, *runs], types.Losses())
+
+    def delete_job(self, name: str, **options: bool) -> None:
+        self._note("delete_job", name, **options)
         self.jobs.pop(self._full(name))
 
     def pause_job(self, name: str, note: str = "", **options: Any) -> Job:
@@ -358,12 +361,13 @@ class FakeClient:
         validate_only: bool = False,
         progress: Callable[[WideChange], None] | None = None,
     ) -> WideChange:
+        counts = {"matched_count": self.matching, "timer_count": 0}
         if validate_only:
             jobs = {"prod/a": self.matching - 4, "prod/b": 3} if self.matching > 4 else {}
-            return WideChange(matched_count=self.matching, changed_count=0, matched_jobs=jobs)
+            return WideChange(**counts, changed_count=0, matched_jobs=jobs)
         if progress is not None and self.matching > 1:
             progress(WideChange(matched_count=1, changed_count=1))
-        return WideChange(matched_count=self.matching, changed_count=self.matching)
+        return WideChange(**counts, changed_count=self.matching)
 
     def list_queues(
         self, kind: QueueKind = QueueKind.QUEUE, filter: str = "", *, stale_ok: bool = False
