@@ -64,6 +64,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "ApplyJobsRequest": ("keep_paused_times",),
     },
     9: {
+        "ApplyAccessRequest": ("release_runs",),
         "RestoredJob": ("plain_pause", "resume_time"),
         "TriggerJobsRequest.Trigger": ("restored",),
     },

@@ -13,8 +13,8 @@ class Stall:
 
     Attributes:
         kind: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
-            edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held` or `auto_paused`.
-            Later releases may add kinds.
+            edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`
+            or `withheld` (after an offboarding). Later releases may add kinds.
         subject: The queue, namespace or upstream job that needs attention.
         message: A description of the cause.
         fix: A command or action that removes it.

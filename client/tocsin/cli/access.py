@@ -147,10 +147,17 @@ def onboard(
 @access.command(short_help="Grant queues or fences to a namespace, or set its quotas.")
 @click.argument("namespace")
 @_policy_options
+@click.option(
+    "--release-runs",
+    is_flag=True,
+    help="Let the waiting runs from before the namespace's offboarding start.",
+)
 @_plan.yes_option
 @global_options
 @pass_settings
-def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) -> None:
+def grant(
+    settings: Settings, /, *, namespace: str, release_runs: bool, yes: bool, **fields: Any
+) -> None:
     """Add grants to NAMESPACE, or set its quotas. To remove either, use `tocsin access apply`.
 
     If another namespace has one of the queues, the command prints its plan and asks on a terminal.
@@ -160,12 +167,12 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
       tocsin access grant billing --queue reports
       tocsin access grant billing --max-jobs 1000 --max-pending-runs 5000
     """
-    if not any(fields.values()) and fields["max_priority"] is None:
+    if not (release_runs or any(fields.values())) and fields["max_priority"] is None:
         raise click.UsageError("specify a queue, a fence prefix, a quota or a priority cap")
     with settings.client() as client:
         policy = AccessPolicy(namespaces=[NamespacePolicy(namespace, **fields)])
         stored = _review(client, policy, yes=yes, merge=True)
-        show_changes(settings, client.apply_access(policy, merge=True))
+        show_changes(settings, client.apply_access(policy, merge=True, release_runs=release_runs))
     known = {"default", *(each.name for each in stored.namespaces)}
     if namespace not in known:
         # A numbered sibling, such as team-2 beside team-1, is deliberate.
@@ -186,7 +193,7 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
 @click.option(
     "--reinstate",
     is_flag=True,
-    help="Reinstate listed tokens, and archived history, that a prune took within 24 hours.",
+    help="Reinstate listed tokens, and history, that a prune took within 24 hours.",
 )
 @click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
 @_plan.yes_option

@@ -60,6 +60,7 @@ class AccessCalls(ServiceCalls):
         merge: bool = False,
         prune: bool = False,
         reinstate: bool = False,
+        release_runs: bool = False,
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> list[str]:
@@ -72,13 +73,15 @@ class AccessCalls(ServiceCalls):
             merge: Add to existing roles and grants instead of replacing them.
             prune: Remove or revoke everything that is not listed, except what owners manage.
             reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours.
+            release_runs: Let the namespaces' waiting runs from before their offboarding start.
+                Needs `merge`.
 
         Returns:
             A description of each change.
         """
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
-        request.prune_bindings = prune
+        request.prune_bindings, request.release_runs = prune, release_runs
         request.reinstate, request.request_id = reinstate, request_id or new_request_id()
         await self._require_fields(request)
         response = await self._pool.call(

@@ -343,6 +343,7 @@ class ApplyAccessRequest(_message.Message):
     REINSTATE_FIELD_NUMBER: _builtins.int
     BINDINGS_FIELD_NUMBER: _builtins.int
     PRUNE_BINDINGS_FIELD_NUMBER: _builtins.int
+    RELEASE_RUNS_FIELD_NUMBER: _builtins.int
     merge: _builtins.bool
     """Add to existing roles and grants, and keep quotas that are not set here."""
     prune: _builtins.bool
@@ -360,6 +361,10 @@ class ApplyAccessRequest(_message.Message):
     prune_bindings: _builtins.bool
     """With `prune`, also remove the bindings that are not listed. `prune` alone keeps them, because a
     client of an earlier release cannot list any.
+    """
+    release_runs: _builtins.bool
+    """Let the listed namespaces' waiting runs from before their offboarding start, on the workers that
+    serve their queues now. Needs `merge`, and excludes `prune` and `reinstate`. Default: false.
     """
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
@@ -394,10 +399,11 @@ class ApplyAccessRequest(_message.Message):
         reinstate: _builtins.bool = ...,
         bindings: _abc.Iterable[Global___Binding] | None = ...,
         prune_bindings: _builtins.bool = ...,
+        release_runs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "prune_bindings", b"prune_bindings", "reinstate", b"reinstate", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "prune_bindings", b"prune_bindings", "reinstate", b"reinstate", "release_runs", b"release_runs", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

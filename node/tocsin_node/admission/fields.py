@@ -103,6 +103,7 @@ class Parent:
     job: str = ""  # full name
     permitted: frozenset[str] | None = None  # the namespaces open to the caller; None: all
     closed: str | None = None  # a namespace that is left out in any case
+    hides_earlier: bool = False  # leave out the runs from before their namespace's offboarding
 
     def holds(self, job_name: str) -> bool:
         """Whether the job with this full name is included."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -18,6 +18,7 @@ from tocsin_node.archive.records import BATCH_BYTES, Batch, Definition, RunGroup
 from tocsin_node.core import schemas
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import Job, Run, namespace_of
+from tocsin_node.core.rules import offboarding
 from tocsin_node.core.store.state import Edit, State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
@@ -36,6 +37,7 @@ class Entry(NamedTuple):
     marks: Mapping[str, Offboarding] = {}  # those of the records' namespaces at that time
     size_bytes: int = 0
     elapsed_ms: int = 0  # when it was buffered
+    earlier: Container[str] = ()  # the children whose parents are from before those marks
 
 
 class Feed:
@@ -83,7 +85,9 @@ class Feed:
         size = RECORD_BYTES + _runs_bytes(runs) + sum(map(_edit_bytes, edits))
         state, now_ms = self._replica.state, self._replica.clock.elapsed_ms()
         source, marks = source_of(state, span.shard), _marks(state, runs, edits)
-        self.entries.append(Entry(span, source, runs, edits, marks, size, now_ms))
+        children = (run for run in runs if run.origin.child) if marks else ()
+        earlier = {run.name for run in children if offboarding.is_earlier(state, run)}
+        self.entries.append(Entry(span, source, runs, edits, marks, size, now_ms, earlier))
         self.size_bytes += size
         self.arrived.set()
 
@@ -133,7 +137,7 @@ async def batches(entries: Sequence[Entry], time_slice: TimeSlice) -> AsyncItera
                 if not batch.runs or batch.runs[-1].source != entry.source:
                     batch.runs.append(RunGroup(entry.source, []))
                 batch.runs[-1].records.extend(records := list(map(_encode, part)))
-                batch.runs[-1].owners_ms.extend([_owner_ms(entry, run.job) for run in part])
+                batch.runs[-1].owners_ms.extend([_run_owner_ms(entry, run) for run in part])
                 size += sum(map(len, records))
             if time_slice.expired():
                 await time_slice.pause()
@@ -153,6 +157,12 @@ def _parts(entry: Entry) -> Iterator[Definition | Sequence[Run]]:
 
 def _definition(entry: Entry, source: Source, job: Job, *author: str) -> Definition:
     return Definition(source, _encode(job), job.update_time_ms, _owner_ms(entry, job.name), *author)
+
+
+def _run_owner_ms(entry: Entry, run: Run) -> int:
+    if run.name in entry.earlier and (mark := entry.marks.get(namespace_of(run.job))):
+        return mark.earlier_ms
+    return _owner_ms(entry, run.job)
 
 
 def _owner_ms(entry: Entry, job: str) -> int:

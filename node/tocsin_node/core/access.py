@@ -103,6 +103,8 @@ class Offboarding(Record, frozen=True):
     earlier_ms: int = 0  # what `time_ms` becomes if this is undone
     team: bytes = b""  # a digest of who had a role in it; empty if this cannot be undone
     undone_ms: int | None = None  # the time of the last offboarding that was undone
+    # An admin has let the waiting runs that were created up to this time start.
+    released_ms: Annotated[int, Since(9)] = 0
 
 
 class Binding(Record, frozen=True):

@@ -171,3 +171,6 @@ MARKS_KEYS = 9
 OUTAGES = 9
 # Skipping handled work created no run of a stopped `after` job, and stored no result for one.
 HANDLED_AFTER_RUNS = 9
+# A run from before an offboarding could start, take on newer work, and raise events for the next
+# team, who could not use its request id either.
+EARLIER_RUNS = 9

@@ -18,7 +18,7 @@ from graphlib import CycleError, TopologicalSorter
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import holds, reruns, runs
+from tocsin_node.core.rules import holds, offboarding, reruns, runs
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
@@ -356,7 +356,11 @@ class Survey:
 
     def _run_after_again(self, found: Findings, each: TimeState, run: Run | None) -> None:
         """Plans the retry of an `after` job's run, or a new run if it cannot be retried."""
-        if run is not None and runs.cannot_change_definition(self.state, run) is None:
+        if (
+            run is not None
+            and not offboarding.is_apart(self.state, run)
+            and runs.cannot_change_definition(self.state, run) is None
+        ):
             found.runs.append(run.name)
         elif after_results.of(self.state, found.job.name, each.upstream).at(each.time_ms):
             found.after_times.setdefault(each.upstream, []).append(each.time_ms)

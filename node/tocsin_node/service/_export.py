@@ -20,7 +20,7 @@ from tocsin_node.core.model import Run, namespace_of
 from tocsin_node.core.store.retention import EVERY_NAMESPACE
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
-from tocsin_node.service._filters import RunFilter
+from tocsin_node.service._filters import RunFilter, holds_run
 from tocsin_node.service._pages import CHECK_EVERY, Page, Slice, decode_token, encode_token
 
 SCANNED_MAX = 50_000  # most runs examined for one page
@@ -51,7 +51,7 @@ async def export_page(
     async for run in _finished(state, parent, last, pace, wanted.with_children):
         scanned += 1
         fits = scanned <= SCANNED_MAX
-        held = parent.holds(run.job)
+        held = holds_run(state, parent, run)
         if fits and held and wanted.matches(run, state.spec_of(run)):
             proto = exported(state, run)
             if fits := page.takes(proto.ByteSize()):

@@ -22,6 +22,7 @@ from tocsin_node.admission import (
     FILTER_CHARS_MAX,
     HANDLER,
     NAME_PART,
+    Parent,
     Violations,
     job_name,
     run_name,
@@ -43,7 +44,7 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
-from tocsin_node.core.rules import unrepaired
+from tocsin_node.core.rules import offboarding, unrepaired
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 
@@ -182,6 +183,13 @@ def run_filter(
         tuple(general),
         key=key,
         terms=tuple(terms),
+    )
+
+
+def holds_run(state: State, parent: Parent, run: Run) -> bool:
+    """Whether a list, export, watch or bulk change that is limited to `parent` includes a run."""
+    return parent.holds(run.job) and not (
+        parent.hides_earlier and offboarding.is_earlier(state, run)
     )
 
 

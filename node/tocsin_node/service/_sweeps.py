@@ -33,7 +33,7 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
-from tocsin_node.service._filters import RunFilter, runs_of_job
+from tocsin_node.service._filters import RunFilter, holds_run, runs_of_job
 from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service.node_limit import NodeLimit
 
@@ -245,7 +245,7 @@ class Sweeps:
     def _is_wanted(self, run: Run, sweep: SweepRequest, index: int) -> bool:
         state = self._replica.state
         return (
-            sweep.parent.holds(run.job)
+            holds_run(state, sweep.parent, run)
             and core_runs.concerns(state, run, retry=sweep.retry, index=index)
             and sweep.filter.matches(run, state.spec_of(run))
         )

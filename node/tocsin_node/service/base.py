@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import machine, schemas
@@ -22,6 +24,7 @@ from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.schedule import parse_cron
 from tocsin_node.service import status
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # most tries of one write under concurrent changes
@@ -89,6 +92,11 @@ def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> 
     if begun and isinstance(failed[0], RaftError):
         raise OutcomeUnknown(f"the request may have been partly applied: {failed[0]}")
     raise failed[0]
+
+
+def used_earlier(request_id: str) -> RequestError:
+    message = f"request id {request_id} was used before the namespace's offboarding; use a new id"
+    return RequestError("REQUEST_ID_REUSED", message)
 
 
 class ServiceBase:
@@ -170,8 +178,29 @@ class ServiceBase:
         namespace: str = "",
     ) -> RequestKey:
         admission.request_id(request_id, faults)
-        now_ms = self._replica.clock.now_ms()
-        return context.request_key(request_id, digest(method, *body), now_ms, namespace)
+        return self._request_key(context, request_id, digest(method, *body), namespace)
+
+    def _request_key(
+        self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
+    ) -> RequestKey:
+        """Builds a request's key. An id that an earlier team used gets a scope of its own."""
+        state = self._replica.state
+        key = context.request_key(request_id, body, self._replica.clock.now_ms(), namespace)
+        if not (since_ms := state.access.offboarded_ms(key.scope)):
+            return key
+        known, own = state.requests.find(key), replace(key, scope=f"{key.scope}/{since_ms}")
+        if state.requests.find(own) is not None:
+            return own
+        if known is None or known.time_ms > since_ms or context.caller.has(Role.ADMIN):
+            return key
+        if state.schema < schemas.EARLIER_RUNS:
+            raise used_earlier(request_id)
+        return own
+
+    def _is_hidden(self, name: str, context: CallContext) -> bool:
+        """Whether memory has a run of this name that the caller must treat as missing."""
+        run = self._replica.state.runs.get(name)
+        return run is not None and context.caller.is_hidden(self._replica.state, run)
 
     def _require_syntax(self, crons: Iterable[str]) -> None:
         """Rejects cron syntax that a member on an older release could not evaluate as leader."""

@@ -38,7 +38,7 @@ from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert, status
 from tocsin_node.service._export import export_page
-from tocsin_node.service._filters import RunFilter, run_filter
+from tocsin_node.service._filters import RunFilter, holds_run, run_filter
 from tocsin_node.service._pages import (
     CHECK_EVERY,
     Page,
@@ -144,7 +144,7 @@ class RunService(ServiceBase):
                         proto.payload = await archive.payload(found)
                 return proto
         run = self._replica.state.runs.get(name)
-        if run is None:
+        if run is None or self._is_hidden(name, context):
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
         proto = self.shown(run, sees)
         blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
@@ -322,8 +322,10 @@ class RunService(ServiceBase):
         admission.request_id(request.request_id, faults)
         faults.refuse_if_any()
         body = digest("RescheduleRun", name, *when)
-        key = context.request_key(request.request_id, body, now_ms, namespace_of(name))
+        key = self._request_key(context, request.request_id, body, namespace_of(name))
         self._replica.require_schema(commands.RescheduleRun.schema)
+        if self._is_hidden(name, context):
+            raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
         await self._execute(commands.RescheduleRun(key, name, *when), context)
         if (run := self._replica.state.runs.get(name)) is None:
             raise RequestError(
@@ -365,7 +367,7 @@ class RunService(ServiceBase):
         causes = filter(None, map(state.runs.get, retried))
         found: list[str] = []
         for name in unmet_because_of(state, causes, context.caller.operates):
-            found += filter(None, [name])
+            found += [name] if name and not self._is_hidden(name, context) else []
             await pace.pause_if_expired()
         # Retry the furthest downstream first, so that after a leader change a repeat can still find
         # the remaining runs through their failed upstream runs.
@@ -389,9 +391,10 @@ class RunService(ServiceBase):
         With shards, the key is stored under the namespace, so that it goes along when the namespace
         moves to another shard.
         """
-        key = context.request_key(request_id, body, self._replica.clock.now_ms())
-        is_sharded = self._replica.state.sharding.is_sharded
-        return replace(key, scope=namespace) if namespace and is_sharded else key
+        if not (namespace and self._replica.state.sharding.is_sharded):
+            return self._request_key(context, request_id, body)
+        key = self._request_key(context, request_id, body, namespace)
+        return key if key.scope else replace(key, scope=namespace)
 
     async def _change_named(
         self,
@@ -458,7 +461,11 @@ class RunService(ServiceBase):
         """
         results: list[run_pb2.ItemResult] = []
         while (at := len(results)) < len(names):
-            part = names[at : at + SLICE_RUNS]
+            # The rules do not know the caller, so a hidden run gets a name that no run has.
+            part = tuple(
+                f"{name}/" if self._is_hidden(name, context) else name
+                for name in names[at : at + SLICE_RUNS]
+            )
             own = key if at == 0 else replace(key, id=f"{key.id}.{at}")
             change = command(own, part)
             # `cancellable` may cut the batch short, to bound the work of one log entry. Do that
@@ -483,7 +490,11 @@ class RunService(ServiceBase):
         """The response that changing these runs would give now. Writes nothing."""
         await self._fresh(False, context)
         state = self._replica.state
-        return _counted([_item(name, refusal(state, name)) for name in names])
+
+        def why(name: str) -> Reason | None:
+            return Reason.RUN_NOT_FOUND if self._is_hidden(name, context) else refusal(state, name)
+
+        return _counted([_item(name, why(name)) for name in names])
 
     async def _sweep(
         self,
@@ -740,7 +751,7 @@ def _filter(
 
 
 def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> bool:
-    return parent.holds(run.job) and wanted.matches(run, state.spec_of(run))
+    return holds_run(state, parent, run) and wanted.matches(run, state.spec_of(run))
 
 
 def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:

@@ -35,6 +35,8 @@ class ApplyAccess(Command, frozen=True, tag=61):
     by_owner: Annotated[str, Since(6)] = ""
     bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # a binding without roles is removed
     prune_bindings: Annotated[bool, Since(6)] = False  # remove the unlisted bindings
+    # Lets the waiting runs from before the listed namespaces' offboarding start.
+    release_runs: Annotated[bool, Since(9)] = False
 
 
 class RevokeToken(Command, frozen=True, tag=62):

@@ -121,6 +121,7 @@ class CancelKey(Command, frozen=True, tag=211):
     name: str
     key: str
     reason: str
+    keeps_earlier: Annotated[bool, Since(9)] = False  # skip the runs from before an offboarding
 
 
 class SkipHandled(Command, frozen=True, tag=233):

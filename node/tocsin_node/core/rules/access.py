@@ -79,6 +79,8 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
             del access.namespaces[record.name]
         if isinstance(record, NamespacePolicy):
             state.changed_gates[ScopeKind.NAMESPACE, record.name] = None
+        elif isinstance(record, Offboarding):
+            state.changed_gates[ScopeKind.NAMESPACE, record.namespace] = None
     _drop_tokens(state, {each.record.id for each in changes if isinstance(each.record, Token)})
     checks.remember(state, command.request, "")
     return Applied(tuple(change.text for change in changes))
@@ -146,6 +148,9 @@ def plan(state: State, command: ApplyAccess) -> list[Change]:
     if command.reinstate:
         for mark in offboarding.undone(state, command.namespaces, changes, REINSTATE_WITHIN_MS):
             changes.append(Change(f"namespace {mark.namespace}: history reinstated", mark))
+    elif command.release_runs:
+        for mark in offboarding.released(state, command.namespaces):
+            changes.append(Change(f"namespace {mark.namespace}: earlier runs released", mark))
     return changes
 
 

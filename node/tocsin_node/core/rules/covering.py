@@ -12,7 +12,7 @@ from itertools import chain, islice
 from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Job, Outcome, Range, Run, utc_name
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules import offboarding, restores
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import in_creation_order
@@ -50,7 +50,9 @@ def has_gap(state: State, job: str, after_ms: int, before_ms: int) -> bool:
 def _may_grow(state: State, job: Job, run: Run) -> bool:
     if state.schema >= schemas.RERUNS_COVER_NOTHING and run.is_rerun:
         return False
-    if 0 < (run.nominal_time_ms or 0) <= restores.time_ms(state):
+    if 0 < (run.nominal_time_ms or 0) <= restores.time_ms(state) or offboarding.is_apart(
+        state, run
+    ):
         return False
     return run.version == job.version or same_execution(state.spec_of(run), job.spec)
 

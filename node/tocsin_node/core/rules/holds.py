@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
     changed,
     utc_text,
 )
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules import offboarding, restores
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
@@ -169,8 +169,11 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     """Whether a run that was triggered during a pause may start ahead of the job's active runs.
 
     It may if none of the active runs is executing, and the pause keeps all of them from continuing.
+    In the same way, any run may pass those that are withheld after an offboarding.
     """
-    if len(own.active) > HELD_MAX or not is_holding(state, run.job) or is_held(state, run):
+    if not (is_holding(state, run.job) or offboarding.withholds(state, run.job)):
+        return False
+    if len(own.active) > HELD_MAX or _is_stopped(state, run):
         return False
     if own.held and (
         state.schema < schemas.PASSES_HELD_PARENTS or _running_children(state, run.job)
@@ -179,7 +182,11 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     if not run.is_parent and 0 < own.max_held <= own.held:
         return False  # the job's started parents already use up its `max_concurrent`
     others = map(state.runs.__getitem__, own.active)
-    return all(other.lease is None and is_held(state, other) for other in others)
+    return all(other.lease is None and _is_stopped(state, other) for other in others)
+
+
+def _is_stopped(state: State, run: Run) -> bool:
+    return is_held(state, run) or offboarding.is_withheld(state, run)
 
 
 def make_way(state: State, own: RunIndex, run: Run) -> None:
@@ -259,6 +266,7 @@ def cover(state: State, job: Job, new: Run) -> bool:
         len(own.pending) + len(own.active) - own.held < HELD_MAX
         or newest is None
         or newest.state is not RunState.PENDING
+        or offboarding.is_apart(state, newest)
         or not same_execution(state.spec_of(newest), job.spec)
         or 0 < min(_first_ms(newest), _first_ms(new)) <= restores.time_ms(state)
         # A merged run has a result for one time only, so the failure would never be replaced.

@@ -27,7 +27,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Applied, Rejected, Result
-from tocsin_node.core.rules import checks, holds, restores, runs, splitting
+from tocsin_node.core.rules import checks, holds, offboarding, restores, runs, splitting
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, release_version
 from tocsin_node.core.store.state import State
 
@@ -56,6 +56,8 @@ def replaceable(state: State, command: TriggerJob) -> Run | None:
         return None
     if command.keep_existing and _predates_restore(state, run.due_time_ms):
         return None  # It may have run already, so it cannot do this trigger's work.
+    if offboarding.is_apart(state, run):
+        return None
     return run if run.origin.key_state is KeyState.NEWEST else None
 
 
@@ -134,6 +136,7 @@ def cancel_key(state: State, command: CancelKey) -> Result:
         if run is not None
         and not (checks.ended(run) or run.cancel_requested)
         and (known is None or run.create_index < known.index)
+        and not (command.keeps_earlier and offboarding.is_earlier(state, run))
     ]
     names = splitting.cancellable(state, left[:CANCELLED_MAX])
     for name in names:

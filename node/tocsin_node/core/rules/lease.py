@@ -26,7 +26,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import children, holds, limits
+from tocsin_node.core.rules import children, holds, limits, offboarding
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.access import missing_grant
@@ -78,6 +78,8 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
     if state.access.enabled and state.access.withholds(run.template.queue, run.job):
         why = missing_grant(run.template.queue, run.job)
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
+    if offboarding.is_withheld(state, run):
+        return Rejected(Reason.BLOCKED, f"run {run.name} waits: {offboarding.reason(run.job)}")
     may_wait = own.active or run.origin.child is not None
     if may_wait and (other := excluded_by(state, run)) is not None:
         return Rejected(Reason.BLOCKED, f"run {run.name} waits for {other} to end", {"run": other})
@@ -93,7 +95,7 @@ def excluded_by(state: State, run: Run) -> str | None:
         return None
     for name in _possible_rivals(state, own, run):
         if not holds.may_run_together(state, run, state.runs[name]):
-            return None if state.pauses and holds.can_pass(state, own, run) else name
+            return None if holds.can_pass(state, own, run) else name
     return None
 
 

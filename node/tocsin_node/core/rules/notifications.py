@@ -43,6 +43,7 @@ from tocsin_node.core.rules import (
     children,
     failed_times,
     needs,
+    offboarding,
     silence,
     summaries,
     withheld,
@@ -333,6 +334,8 @@ def _tell_each(
 def send(state: State, subscription: Job, event: Event) -> None:
     """Delivers an event now, without checking for pauses, if the subscription wants its kind."""
     notify = _notify(subscription)
+    if not notify.all_namespaces and _is_earlier(state, event):
+        return
     if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
         return
     # A `dead_letter` lists failed times only if its series of failures has already ended.
@@ -340,6 +343,13 @@ def send(state: State, subscription: Job, event: Event) -> None:
         known = {_identity(state.subscription(name)) for name in watchers(state, event.job)}
         reported = filter(known.__contains__, state.reported.get(event.job, ()))
         state.reported[event.job] = (*reported, _identity(subscription))
+
+
+def _is_earlier(state: State, event: Event) -> bool:
+    """Whether an event is an earlier team's: about its run, or held back since its time."""
+    if (run := state.runs.get(event.run)) is not None:
+        return offboarding.is_apart(state, run)
+    return offboarding.separates(state) and state.access.is_earlier(event.job, event.time_ms)
 
 
 def _notify(subscription: Job) -> Notify:

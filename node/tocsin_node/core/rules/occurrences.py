@@ -8,6 +8,7 @@ is applied. Each time is written to the job's ledger once.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import takewhile
 
 import msgspec
 from msgspec.structs import replace
@@ -34,6 +35,7 @@ from tocsin_node.core.rules import (
     capacity,
     checks,
     covering,
+    offboarding,
     overdue,
     restores,
     runs,
@@ -274,6 +276,8 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str |
     if policy is Overlap.SKIP:
         if not (own.active or queued) or _is_second_half(state, job, own, decision):
             return ""
+        if _has_only_withheld(state, job, own):
+            return ""
         if not halts.causes_overlap(
             state, job.name, decision.due_time_ms, map(state.runs.__getitem__, own.active)
         ):
@@ -284,6 +288,17 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str |
         for name in sorted(own.active):
             runs.cancel(state, state.runs[name], REPLACED)
     return ""
+
+
+def _has_only_withheld(state: State, job: Job, own: RunIndex) -> bool:
+    """Whether a job's only due work is an earlier team's, which may never start."""
+    if not offboarding.withholds(state, job.name) or any(
+        name in state.leases for name in own.active
+    ):
+        return False
+    newest_first = map(state.runs.__getitem__, reversed(own.runs))
+    newer = takewhile(lambda run: not offboarding.is_earlier(state, run), newest_first)
+    return all(checks.ended(run) or run.is_for_later(state.time_ms) for run in newer)
 
 
 def _is_second_half(state: State, job: Job, own: RunIndex, decision: Decision) -> bool:

@@ -1,6 +1,9 @@
-"""Records that a namespace lost its policy, which hides its archived history from the next owner.
+"""Records that a namespace lost its policy, which hides its history from the next owner.
 
 A mistake looks like a handover, so a mark is undone only on request, and only for the same team.
+
+A run that was created before the mark is "earlier". No newer work is merged into it, and it is
+"withheld" from workers until an admin releases it.
 """
 
 from __future__ import annotations
@@ -10,9 +13,11 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.access import Binding, NamespacePolicy, Offboarding, Principal, Token
-from tocsin_node.core.model import DEFAULT_NAMESPACE
+from tocsin_node.core.model import DEFAULT_NAMESPACE, Run, namespace_of
 from tocsin_node.core.store.state import State
 
 Changes = Sequence[tuple[str, object, bool]]  # each an `access.Change` that is not applied yet
@@ -31,7 +36,8 @@ def mark_emptied(state: State, changes: Changes, marks_max: int) -> None:
     teams = _teams(state, set(emptied), ())
     for name in emptied:
         last = marks.pop(name, Offboarding(name))
-        access.put(Offboarding(name, state.time_ms, last.time_ms, teams.get(name, b"")))
+        team = teams.get(name, b"")
+        access.put(Offboarding(name, state.time_ms, last.time_ms, team, None, last.released_ms))
         if len(marks) > marks_max:
             oldest = marks.pop(next(filter(None, marks)))
             access.put(Offboarding("", max(access.owner_ms(""), oldest.time_ms)))
@@ -45,10 +51,54 @@ def undone(
     recent = [mark for mark in marks if mark and state.time_ms < mark.time_ms + within_ms]
     teams = _teams(state, {mark.namespace for mark in recent}, changes)
     return [
-        Offboarding(mark.namespace, mark.earlier_ms, undone_ms=mark.time_ms)
+        Offboarding(
+            mark.namespace, mark.earlier_ms, undone_ms=mark.time_ms, released_ms=mark.released_ms
+        )
         for mark in recent
         if teams.get(mark.namespace) == mark.team
     ]
+
+
+def released(state: State, policies: Sequence[NamespacePolicy]) -> list[Offboarding]:
+    """The records that let the earlier runs of these namespaces start."""
+    marks = (state.access.offboarded[each.name] for each in policies if withholds(state, each.name))
+    return [replace(mark, released_ms=mark.time_ms) for mark in marks]
+
+
+def is_earlier(state: State, run: Run) -> bool:
+    """Whether a run, or the parent whose input it shares, is from before an offboarding."""
+    if not state.access.offboarded:
+        return False
+    if run.origin.child is not None:
+        run = state.runs.get(run.origin.child.parent, run)
+    return state.access.is_earlier(run.job, run.create_time_ms)
+
+
+def separates(state: State) -> bool:
+    """Whether the rules treat earlier runs differently. Without access control, all may see all."""
+    return state.access.enabled and state.schema >= schemas.EARLIER_RUNS
+
+
+def is_apart(state: State, run: Run) -> bool:
+    """Whether a waiting run must not take on newer work, which would then be hidden with it."""
+    return separates(state) and is_earlier(state, run)
+
+
+def withholds(state: State, name: str) -> bool:
+    """Whether the earlier runs of a namespace or job wait for an admin to release them."""
+    mark = state.access.offboarded.get(namespace_of(name))
+    if mark is None or mark.released_ms >= mark.time_ms:
+        return False
+    return separates(state) and name not in state.access.all_watchers
+
+
+def is_withheld(state: State, run: Run) -> bool:
+    return bool(state.access.offboarded) and withholds(state, run.job) and is_earlier(state, run)
+
+
+def reason(name: str) -> str:
+    """Explains to users why the withheld runs of a job wait."""
+    return f"withheld: created before namespace {namespace_of(name)} was offboarded"
 
 
 def _is_empty(policy: NamespacePolicy) -> bool:

@@ -134,7 +134,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if refusal is not None:
             results.append(refusal)
             continue
-        if own.active and state.pauses and run.origin.child is None:
+        if own.active and (state.pauses or state.access.offboarded) and run.origin.child is None:
             holds.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             _close_ranges(state, run)
@@ -154,7 +154,7 @@ def start_parent(state: State, run: Run, family: Family) -> Run:
     `last_token` is set only to show that the run has started. It is not used for fencing.
     """
     own, index = state.run_indexes[run.job], state.index
-    if own.active and state.pauses:
+    if own.active:
         holds.make_way(state, own, run)
     if state.schema >= schemas.PARENT_DETAILS:
         family = replace(family, start_time_ms=state.time_ms)

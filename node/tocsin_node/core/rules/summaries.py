@@ -12,7 +12,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Event, EventKind, Job, Run, RunState, changed
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules import offboarding, restores
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -36,7 +36,7 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     run = _newest(state, subscription)
     if run is None or run.event is None or run.version != subscription.version:
         return False
-    if run.state is not RunState.PENDING or run.last_token:
+    if run.state is not RunState.PENDING or run.last_token or offboarding.is_apart(state, run):
         return False
     if restores.separates(state, run.create_time_ms, state.time_ms):
         return False

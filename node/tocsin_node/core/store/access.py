@@ -105,6 +105,10 @@ class Access(AccessLog):
         """The time up to which a namespace may have belonged to another team; 0 if it never has."""
         return self.owner_ms(namespace) or self.owner_ms("")
 
+    def is_earlier(self, name: str, time_ms: int) -> bool:
+        """Whether what began in a namespace at this time may belong to an earlier team."""
+        return bool(self.offboarded) and 0 < time_ms <= self.offboarded_ms(namespace_of(name))
+
     def owner_ms(self, namespace: str) -> int:
         """Identifies a namespace's present owner in the archive's records."""
         return mark.time_ms if (mark := self.offboarded.get(namespace)) else 0

@@ -1,8 +1,8 @@
 """Remembers accepted requests, so that a repeated request is applied only once.
 
 Each request counts against an "owner", which is its `RequestKey.scope`: a namespace or
-`@principal`. Without authentication there are no scopes, and the owner is the namespace of the job
-or run that the request changed, or "" if there is none.
+`@principal`, up to any slash. Without authentication there are no scopes, and the owner is the
+namespace of the job or run that the request changed, or "" if there is none.
 
 An owner's "floor" is the time of its newest forgotten request. A request that was sent at or before
 that time cannot be recognized as a repeat.
@@ -83,7 +83,8 @@ class Requests(dict[str, Request]):
         if not floors:
             return self.floor_ms
         if key.scope or subject is None:
-            return max(self.floor_ms, floors.get(key.scope, 0), floors.get(_UNSCOPED, 0))
+            owner = key.scope.partition("/")[0]
+            return max(self.floor_ms, floors.get(owner, 0), floors.get(_UNSCOPED, 0))
         return max(self.floor_ms, floors.get(_prefix(subject), 0))
 
     def begin_entry(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
 from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope, ScopeKind
-from tocsin_node.core.rules import holds, limits
+from tocsin_node.core.rules import holds, limits, offboarding
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.children import passed_by
 from tocsin_node.core.rules.parents import is_ending
@@ -84,6 +84,8 @@ class Capacity:
             return QUEUE, f"{ticket.namespace}/"
         if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
+        if state.access.offboarded and offboarding.is_withheld(state, state.runs[ticket.run]):
+            return QUEUE, f"{ticket.namespace}//earlier"
         if state.pauses and holds.is_held(state, state.runs[ticket.run]):
             return hold_scope(job)
         if spec.fan_out is not None:

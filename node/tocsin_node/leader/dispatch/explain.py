@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, JobSpec, Overlap, Run, RunState
-from tocsin_node.core.rules import holds, limits, parents
+from tocsin_node.core.rules import holds, limits, offboarding, parents
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
@@ -23,6 +23,8 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
         return "its job was deleted, and it is about to be cancelled"
     if state.moves.halts(run.name):
         return "its namespace is being moved to another shard"
+    if offboarding.is_withheld(state, run):
+        return offboarding.reason(run.job)
     if holds.is_held(state, run):
         return holds.reason(state, run.job)
     if run.awaits_needs and run.ready_time_ms <= now_ms:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules import holds, offboarding
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -62,6 +62,7 @@ class Diagnosis:
         spec = proposed or job.template
         return [
             *self._of_hold(job),
+            *self._of_offboarding(job),
             *self._of_runs(job, spec),
             *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
@@ -93,6 +94,24 @@ class Diagnosis:
                 tuple(run.name for run in runs[:EXAMPLES]),
                 min((run.due_time_ms for run in runs), default=None),
             )
+
+    def _of_offboarding(self, job: Job) -> Iterator[Stall]:
+        """Yields a `Stall` if a job that is in use again has due runs of an earlier team."""
+        state, own = self._state, self._state.run_indexes.get(job.name)
+        if own is None or job.paused or not offboarding.withholds(state, job.name):
+            return
+        waiting = map(state.runs.__getitem__, islice(chain(own.active, own.pending), RUNS_MAX))
+        runs = [
+            run
+            for run in waiting
+            if run.lease is None
+            and run.due_time_ms <= self._now_ms
+            and offboarding.is_earlier(state, run)
+        ]
+        if runs:
+            names = tuple(run.name for run in runs[:EXAMPLES])
+            since_ms, message = min(run.due_time_ms for run in runs), offboarding.reason(job.name)
+            yield Stall(kinds.WITHHELD, namespace_of(job.name), message, len(runs), names, since_ms)
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
         current = spec.queue, spec.handler, ()

@@ -53,6 +53,11 @@ NOT_GRANTED = Kind(
     "queue {subject} is not granted to the namespace of some jobs",
     "change the job's queue, or ask an admin to grant queue {subject} to its namespace",
 )
+WITHHELD = Kind(
+    "withheld",
+    "namespace {subject} has waiting runs from before its offboarding",
+    "an admin can cancel these runs, or run: tocsin access grant {subject} --release-runs",
+)
 NO_WORKER = Kind(
     "no_worker",
     "no worker on queue {subject} offers the handler of some runs",

@@ -9,9 +9,11 @@ from enum import StrEnum
 
 from tocsin_node.admission import Parent, RequestError, printable
 from tocsin_node.core.access import ADMIN_NAMESPACE, team_of
-from tocsin_node.core.model import ALARM_EVENTS, JobSpec, namespace_of
+from tocsin_node.core.model import ALARM_EVENTS, JobSpec, Run, namespace_of
+from tocsin_node.core.rules import offboarding
 from tocsin_node.core.rules.all_namespaces import is_for_all
 from tocsin_node.core.store.access import Access, missing_grant
+from tocsin_node.core.store.state import State
 
 ALL = "*"  # the scope that covers every namespace or queue
 
@@ -111,8 +113,13 @@ class Caller:
         """Whether the caller may read a namespace, or a job, run or calendar by its full name."""
         return self.has(Role.VIEWER, namespace_of(name))
 
+    def is_hidden(self, state: State, run: Run) -> bool:
+        """Whether a run is from before its namespace's offboarding, and the caller is no admin."""
+        return offboarding.is_earlier(state, run) and not self.has(Role.ADMIN)
+
     def narrow(self, parent: Parent, role: Role = Role.VIEWER) -> Parent:
         """Restricts a list, watch or bulk change to the namespaces where the caller has a role."""
+        parent = replace(parent, hides_earlier=not self.has(Role.ADMIN))
         if self.closed is not None:
             parent = replace(parent, closed=self.closed)
         return parent if self.has(role) else replace(parent, permitted=self.scopes[role])

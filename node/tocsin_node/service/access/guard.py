@@ -26,6 +26,7 @@ from tocsin_node.core.access import TOKEN_ID_LENGTH
 from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
+from tocsin_node.service.access.earlier import hide_earlier
 from tocsin_node.service.access.redaction import redact
 from tocsin_node.service.access.streams import OpenStreams
 from tocsin_node.service.access.tokens import Verifier, bearer_hash, invalid_token
@@ -193,6 +194,7 @@ class Guard:
                 await self._replica.execute(record, timeout=context.timeout_s(), reserved=True)
             response = await handler(request, context)
             redact(response, context.caller)
+            await hide_earlier(response, self._replica, context)
             return response
 
         return protected

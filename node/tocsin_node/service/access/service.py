@@ -69,6 +69,12 @@ class AccessService(SignInCalls):
         # A retry is recognized by a digest of the request. Fields that older releases lack are
         # included only when set, so that a leader on such a release computes the same digest.
         newer: list[object] = ["reinstate"] if request.reinstate else []
+        if request.release_runs:
+            newer.append("release_runs")
+            if request.reinstate or request.prune or not request.merge:
+                faults.add(
+                    "release_runs", "needs merge, and cannot be used with prune or reinstate"
+                )
         bindings = read_bindings(request, faults)
         self._check_issuers(bindings, faults)
         newer += bindings
@@ -91,6 +97,7 @@ class AccessService(SignInCalls):
             by_owner=team,
             bindings=bindings,
             prune_bindings=prunes,
+            release_runs=request.release_runs,
         )
         # `team` is set for a namespace's owner. An owner cannot grant fence prefixes, so only an
         # admin's request needs this check.

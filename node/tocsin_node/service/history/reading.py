@@ -122,6 +122,11 @@ class Reading:
             return 0
         return self.state.access.offboarded_ms(namespace_of(name))
 
+    def is_earlier(self, name: str, time_ms: int) -> bool:
+        """Whether what began at this time is hidden as an earlier team's. False for an admin."""
+        is_admin = self._context.caller.has(Role.ADMIN)
+        return not is_admin and self.state.access.is_earlier(name, time_ms)
+
     def is_owner(self, name: str, owner_ms: int) -> bool:
         """Whether a record was taken under the namespace's present owner. True for an admin.
 

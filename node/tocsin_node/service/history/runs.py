@@ -59,12 +59,16 @@ class ArchivedRuns(Reading):
             RequestError: RUN_NOT_FOUND. It says if the archive may be incomplete.
         """
         found, live = None, self.state.runs.get(name)
-        if self.is_on and (live is None or _lacks_output(live)):
+        if self.is_on and (
+            live is None or _lacks_output(live) or self.is_earlier(name, live.create_time_ms)
+        ):
             with self.optional():
                 await self.flush()
                 if (found := await self._named(name)) is None:
                     await self.coverage(namespace_of(name))
         live = self.state.runs.get(name)
+        if live is not None and self._context.caller.is_hidden(self.state, live):
+            live = None
         if live is not None and (found is None or found.end_index != live.end_index):
             return live
         if found is None:
@@ -178,7 +182,7 @@ class ArchivedRuns(Reading):
     def shows(self, row: Row) -> bool:
         return (
             self.is_live(row.job, row.uid)
-            and row.end_ms > self.owned_since_ms(row.job)
+            and not self.is_earlier(row.job, row.create_ms)
             and self.is_owner(row.job, row.owner_ms)
         )
 

@@ -11,13 +11,16 @@ from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import trigger_key
+from tocsin_node.core import schemas
 from tocsin_node.core.command import CancelKey
+from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Rejected
 from tocsin_node.core.rules import checks, keyed
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.service import status
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history.runs import OpenArchive
@@ -43,6 +46,8 @@ class Keys(ServiceBase):
         if state.job(name) is None:
             raise status.of_rejected(checks.no_job(name))
         run, archive = state.keyed.newest(name, key), self._open_archive(context)
+        if self._is_hidden(run, context):
+            run = ""
         if not run and request.with_archived:
             run = await archive.name_of_key(name, key)
         if not run:
@@ -58,7 +63,7 @@ class Keys(ServiceBase):
     ) -> job_pb2.CancelByKeyResponse:
         """Logs even a key that has no run, so that a repeat cannot cancel a later timer."""
         left = self._commands(request, context)[::-1]
-        self._require_schema(CancelKey.schema)
+        self._require_schema(required_schema(left[-1]))
         if self._lacks_job(left[-1]):
             await self._fresh(False, context)
             if self._lacks_job(left[-1]):
@@ -104,8 +109,17 @@ class Keys(ServiceBase):
             context, "CancelByKey", request.request_id, faults, *body, namespace=namespace_of(name)
         )
         faults.refuse_if_any()
+        state = self._replica.state
+        keeps = bool(state.access.offboarded_ms(namespace_of(name))) and not context.caller.has(
+            Role.ADMIN
+        )
+        if keeps and state.schema < schemas.EARLIER_RUNS:  # The flag would refuse every request.
+            names = (run for key in keys for run in state.keyed.names(name, key))
+            keeps = any(run in state.waiting and self._is_hidden(run, context) for run in names)
         return [
-            CancelKey(replace(first, id=f"{first.id}.{at}") if at else first, name, key, reason)
+            CancelKey(
+                replace(first, id=f"{first.id}.{at}") if at else first, name, key, reason, keeps
+            )
             for at, key in enumerate(keys)
         ]
 

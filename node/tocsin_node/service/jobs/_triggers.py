@@ -25,6 +25,7 @@ from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Job, Run, idempotency_key, manual_run_name, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
+from tocsin_node.core.rules import keyed
 from tocsin_node.core.rules.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -32,7 +33,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.access.permission import of_name
-from tocsin_node.service.base import ServiceBase, all_answers
+from tocsin_node.service.base import ServiceBase, all_answers, used_earlier
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
@@ -290,7 +291,7 @@ class Triggers(ServiceBase):
             list(open_.values()), timeout=context.timeout_s()
         )
         for (at, command), result in zip(open_.items(), results, strict=True):
-            made[at] = self._run_or_error(command, result)
+            made[at] = self._run_or_error(command, result, context)
         stale = [
             at
             for at, result in zip(open_, results, strict=True)
@@ -352,6 +353,9 @@ class Triggers(ServiceBase):
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         if has_input and trigger.key:
             command = replace(command, key=trigger.key, keep_existing=trigger.keep_existing)
+            old = keyed.replaceable(self._replica.state, command)
+            if old is not None and self._is_hidden(old.name, context):
+                self._require_schema(schemas.EARLIER_RUNS)  # Older rules would replace that run.
         job = jobs[name] if name in jobs else jobs.setdefault(name, self._replica.state.job(name))
         if (
             job
@@ -400,7 +404,9 @@ class Triggers(ServiceBase):
         faults.refuse_if_any()
         return replace(command, payload=payload, params=values, version=job.version)
 
-    def _run_or_error(self, command: commands.TriggerJob, result: Result) -> _Made:
+    def _run_or_error(
+        self, command: commands.TriggerJob, result: Result, context: CallContext
+    ) -> _Made:
         if isinstance(result, Rejected):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
@@ -412,6 +418,8 @@ class Triggers(ServiceBase):
                 message = f"this request is a repeat, and its {message}"
             return RequestError("RUN_NOT_FOUND", message, detail={"run": gone})
         run = result.value
+        if result.repeated and self._is_hidden(run.name, context):
+            return used_earlier(command.request.id)  # A kept job's run still has that name.
         is_other = bool(command.key) and run.name != _own_run(command)
         if not (result.repeated or is_other):
             return run

@@ -13,6 +13,7 @@ from tocsin_node.archive.writing import duration_ms
 from tocsin_node.core.model import Job, Run, RunState
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.history.runs import Row
 
 RUNS_MAX = 10_000
@@ -30,6 +31,7 @@ def fill(
     response: pb.GetDurationsResponse,
     state: State,
     job: Job,
+    caller: Caller,
     evicted: Sequence[Row] = (),
     *,
     since_ms: int,
@@ -42,7 +44,8 @@ def fill(
         if count == RUNS_MAX:
             response.truncated = True
             break
-        if (took_ms := duration_ms(run.origin, run.stage)) is not None:
+        took_ms = duration_ms(run.origin, run.stage)
+        if took_ms is not None and not caller.is_hidden(state, run):
             samples.append(_Sample(took_ms, end_ms, run.name, run.state is RunState.FAILED))
         yield
     for row in evicted:

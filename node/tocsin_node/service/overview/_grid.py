@@ -10,6 +10,7 @@ from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, Job, Run, RunState
 from tocsin_node.core.rules.children import is_done
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller
 
 COLUMNS_MAX, ROWS_MAX = 24, 50
 # If there are more than `ROWS_MAX` rows, failed ones are kept first, then unfinished ones, and then
@@ -17,11 +18,15 @@ COLUMNS_MAX, ROWS_MAX = 24, 50
 _FAILED, _UNFINISHED, _SUCCEEDED = range(3)
 
 
-def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[None]:
+def fill(
+    response: pb.GetChildGridResponse, state: State, job: Job, caller: Caller
+) -> Iterator[None]:
     """Fills in the grid. It yields after each child, so that the caller can pause."""
     own = state.run_indexes.get(job.name)
     newest = [state.runs[name] for name in islice(reversed(own.runs), COLUMNS_MAX)] if own else []
-    parents = [run for run in reversed(newest) if run.is_parent]
+    parents = [
+        run for run in reversed(newest) if run.is_parent and not caller.is_hidden(state, run)
+    ]
     ranks: dict[str, int] = {}
     for parent in reversed(parents):
         for index, name in enumerate(_names(parent)):

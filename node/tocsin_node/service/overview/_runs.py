@@ -7,6 +7,8 @@ from tocsin_node.core.model import SECOND_MS, Cause, Run, RunState
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.access.earlier import hides_last
 
 
 def start_ms(run: Run) -> int | None:
@@ -31,10 +33,12 @@ def is_late(run: Run, late_ms: int) -> bool:
     return run.cause is Cause.MISFIRE or late_ms > max(SECOND_MS, run.template.misfire_grace_ms)
 
 
-def last_failure(state: State, job: str) -> Run | EvictedRun | None:
-    """The job's last finished run, if it failed."""
+def last_failure(state: State, job: str, caller: Caller) -> Run | EvictedRun | None:
+    """The job's last finished run, if it failed and the caller may see it."""
     run = last_finished(state, job) if job in state.failed else None
-    return run if run is not None and run.state is RunState.FAILED else None
+    if run is None or run.state is not RunState.FAILED:
+        return None
+    return None if hides_last(state, run, caller) else run
 
 
 def run_summary(run: Run, now_ms: int) -> overview_pb2.RunSummary:

@@ -67,7 +67,8 @@ class Summary:
         for job in jobs:
             self._add_job(job)
             for name in tuple(self._state.runs_by_job.get(job.name, ())):
-                if (run := self._state.runs.get(name)) is not None:
+                run = self._state.runs.get(name)
+                if run is not None and not self._caller.is_hidden(self._state, run):
                     self._add_run(run)
                 yield
             yield
@@ -107,7 +108,7 @@ class Summary:
             self._response.alert_count += 1
             if len(self._response.alert_jobs) < EXAMPLES:
                 self._response.alert_jobs.append(job.name)
-        if (run := _runs.last_failure(self._state, job.name)) is not None:
+        if (run := _runs.last_failure(self._state, job.name, self._caller)) is not None:
             self._add_failure(run)
 
     def _error(self, run: Run | EvictedRun) -> tuple[str, str]:

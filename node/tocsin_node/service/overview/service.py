@@ -102,7 +102,7 @@ class OverviewService(ServiceBase):
         if words and not few_failed:
             batches = self._texts.batches(state.jobs, index, words, prefixes=prefixes, after=after)
         for batch in batches:
-            for name in _candidates(state, batch, words, failing=failing):
+            for name in _candidates(state, batch, words, context.caller, failing=failing):
                 job = state.job(name)
                 if job is None or not (context.caller.sees(name) and wanted.matches(job, state)):
                     continue
@@ -110,7 +110,9 @@ class OverviewService(ServiceBase):
                     last = response.matches[-1].job.name
                     response.next_page_token = encode_token((0, last), *parameters)
                     return response
-                response.matches.append(_match(state, job, diagnosis, clock.now_ms()))
+                response.matches.append(
+                    _match(state, job, context.caller, diagnosis, clock.now_ms())
+                )
                 await pace.pause_if_expired()
             if batch and clock.elapsed_ms() > end_ms:
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
@@ -218,7 +220,9 @@ class OverviewService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         state, response = self._replica.state, pb.GetChildGridResponse()
-        await self._slices.begin().run(_grid.fill(response, state, require_job(state, name)))
+        await self._slices.begin().run(
+            _grid.fill(response, state, require_job(state, name), context.caller)
+        )
         if request.with_archived:
             await summaries.link_children(self._open_archive(context), response)
         return response
@@ -241,7 +245,7 @@ class OverviewService(ServiceBase):
             response.reach.CopyFrom(archive.reach)
         state = self._replica.state
         steps = _durations.fill(
-            response, state, require_job(state, name), evicted, since_ms=since_ms
+            response, state, require_job(state, name), context.caller, evicted, since_ms=since_ms
         )
         await self._slices.begin().run(steps)
         return response
@@ -268,7 +272,12 @@ class OverviewService(ServiceBase):
 
         # The cache key includes the caller's operator roles, because only operators may see the
         # error messages in a result.
-        key = type(request), prefixes, context.caller.scopes[Role.OPERATOR], context.caller.closed
+        caller, access = context.caller, self._replica.state.access
+        # An offboarding hides runs from all but admins, so no earlier result may be reused.
+        marks = not caller.has(Role.ADMIN) and tuple(
+            access.offboarded_ms(each[:-1]) for each in prefixes
+        )
+        key = type(request), prefixes, caller.scopes[Role.OPERATOR], caller.closed, marks
         return await self._scans.result(key, compute)
 
 
@@ -292,10 +301,12 @@ def _prefixes(parent: str, caller: Caller, faults: Violations) -> tuple[str, ...
     return tuple(sorted(f"{name}/" for name in caller.scopes[Role.VIEWER]))
 
 
-def _candidates(state: State, names: list[str], words: list[str], *, failing: bool) -> list[str]:
+def _candidates(
+    state: State, names: list[str], words: list[str], caller: Caller, *, failing: bool
+) -> list[str]:
     if failing:
         failed = filter(state.failed.__contains__, names)
-        names = [name for name in failed if last_failure(state, name)]
+        names = [name for name in failed if last_failure(state, name, caller)]
     if not words:
         return names
     texts = {job.name: search_text(job) for job in filter(None, map(state.jobs.get, names))}
@@ -305,9 +316,9 @@ def _candidates(state: State, names: list[str], words: list[str], *, failing: bo
 
 
 def _match(
-    state: State, job: Job, diagnosis: Diagnosis, now_ms: int
+    state: State, job: Job, caller: Caller, diagnosis: Diagnosis, now_ms: int
 ) -> pb.SearchJobsResponse.Match:
-    match = pb.SearchJobsResponse.Match(failing=last_failure(state, job.name) is not None)
+    match = pb.SearchJobsResponse.Match(failing=last_failure(state, job.name, caller) is not None)
     proto = job_with_stalls(state, job, diagnosis)
     proto.ClearField("payload")
     match.job.CopyFrom(proto)

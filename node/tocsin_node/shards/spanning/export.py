@@ -22,6 +22,7 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 from tocsin_node.service import _export
+from tocsin_node.service._filters import holds_run
 from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service.context import CallContext
@@ -145,7 +146,7 @@ class ShardExport:
         for count, (key, run) in enumerate(self._order.after(start.after)):
             if run is not None:
                 fits = count < _export.SCANNED_MAX or scanned == start.after
-                held = parent.holds(run.job)
+                held = holds_run(state, parent, run)
                 if fits and held and wanted.matches(run, state.spec_of(run)):
                     proto = _export.exported(state, run)
                     if fits := page.takes(proto.ByteSize()):

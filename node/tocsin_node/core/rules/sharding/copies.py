@@ -62,6 +62,11 @@ def _remove_policy(state: State, name: str) -> None:
     state.changed_gates[ScopeKind.NAMESPACE, name] = None
 
 
+def _put_mark(state: State, mark: Offboarding) -> None:
+    state.access.put(mark)
+    state.changed_gates[ScopeKind.NAMESPACE, mark.namespace] = None
+
+
 def _put_session(state: State, session: SignInSession) -> None:
     state.access.sign_ins.remove_session(session.id)
     state.access.sign_ins.put_session(session)
@@ -125,7 +130,7 @@ _TABLES = (
         "offboarded",
         Offboarding,
         lambda state: state.access.offboarded,
-        lambda state, mark: state.access.put(mark),
+        _put_mark,
         lambda state, key: state.access.offboarded.pop(key, None),
     ),
     Table(

@@ -1,0 +1,234 @@
+"""A namespace's next team neither sees nor gets the runs from before its offboarding."""
+
+import asyncio
+import shlex
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from google.protobuf import json_format
+from grpc import StatusCode
+
+from tests.support.access import RPCS, teams  # noqa: F401
+from tests.support.api import until
+from tocsin.cli import cli
+from tocsin.v1 import run_pb2
+from tocsin_node.core import schemas
+from tocsin_node.core.model import RunState
+from tocsin_node.service.methods import METHODS, Effect
+
+JOB = "red/bill"
+FAILED, TIMER, WAITING = (f"{JOB}/manual-secret-{each}" for each in ("failed", "timer", "waiting"))
+
+
+async def command(teams, line):  # noqa: F811
+    arguments = [*shlex.split(line), "--credentials", str(teams.cluster.admin_file)]
+    result = await asyncio.to_thread(CliRunner().invoke, cli, arguments)
+    assert result.exit_code == 0, result.output
+    return result
+
+
+def state_of(teams):  # noqa: F811
+    return teams.server.group.replica.state
+
+
+async def fail(session):
+    lease = await session.lease()
+    error = {"kind": "secret-kind", "message": "secret-error"}
+    await session.report(items=[{"lease": lease, "error": error, "retryable": True}])
+    return lease.run
+
+
+async def hand_over(teams, options="--keep-jobs"):  # noqa: F811
+    await command(teams, f"access offboard red --yes {options}")
+    await teams.policy("red", ["red"])
+    return await teams.user("editor:red")
+
+
+@pytest.fixture
+async def kept(teams):  # noqa: F811
+    """A kept job with a failed run, a timer and a due run, and the next team's editor."""
+    old = await teams.user("editor:red")
+    await old.create(JOB, retry_policy={"max_attempts": 1})
+    session = await (await teams.user("worker:red")).work("red")
+    await old.trigger(JOB, request_id="secret-failed", key="ann")
+    await fail(session)
+    session.stream.cancel()
+    await until(lambda: state_of(teams).runs[FAILED].state is RunState.FAILED)
+    await teams.admin.pause_queue("red")
+    later = {"key": "bob", "delay": {"seconds": 3600}}
+    await old.call("TriggerJobLater", name=JOB, request_id="secret-timer", **later)
+    await old.trigger(JOB, request_id="secret-waiting")
+    new = await hand_over(teams)
+    await teams.admin.resume_queue("red")
+    await new.call("ResumeJob", name=JOB)
+    return SimpleNamespace(teams=teams, new=new, root=teams.root, state=state_of(teams))
+
+
+def reads():
+    """Each read that can name a job or namespace, with its arguments."""
+    for method in METHODS.values():
+        rpc = RPCS[method.name.partition("/")[2]]
+        fields = rpc.input_type.fields_by_name
+        archived = {"with_archived": True} if "with_archived" in fields else {}
+        if method.effect is Effect.READ and rpc.containing_service.name != "AccessService":
+            for field, value in ("name", JOB), ("parent", JOB), ("parent", "red"):
+                if field in fields:
+                    yield rpc.name, {field: value}
+                    yield rpc.name, {field: value, **archived}
+
+
+async def mentions(user):
+    found = set()
+    for method, fields in reads():
+        (answer,) = await asyncio.gather(user.call(method, **fields), return_exceptions=True)
+        if isinstance(answer, Exception):
+            assert answer.code() is not StatusCode.INTERNAL, method
+        elif "secret" in json_format.MessageToJson(answer):
+            found.add(method)
+    return found
+
+
+async def test_no_read_mentions_an_earlier_run_except_to_an_admin(kept):
+    assert await mentions(kept.root) >= {
+        *("GetJob", "ListJobs", "ListRuns", "ExportRuns", "WatchRuns", "ListStalls"),
+        *("GetOverview", "SearchJobs", "GetDurations", "GetJobGraph"),
+    }
+    assert await mentions(kept.new) == set()
+    assert await mentions(await kept.teams.user("viewer:*")) == set()
+    job = (await kept.new.call("GetJob", name=JOB)).job
+    assert (job.last_run_state, job.dead_letter_count) == (0, 0)
+    overview = await kept.new.call("GetOverview", parent="red")
+    assert (overview.job_count, overview.failing_count, overview.waiting_count) == (1, 0, 0)
+
+
+async def test_an_earlier_run_is_not_found_by_name_or_key(kept):
+    for method, fields in (
+        ("GetRun", {"name": FAILED}),
+        ("GetRun", {"name": FAILED, "with_archived": True}),
+        ("GetByKey", {"name": JOB, "key": "ann"}),
+        ("GetByKey", {"name": JOB, "key": "bob", "with_archived": True}),
+        ("LocateLog", {"run": FAILED}),
+        ("RescheduleRun", {"name": TIMER, "delay": {"seconds": 60}}),
+    ):
+        assert (await kept.new.error(method, **fields)).reason == "RUN_NOT_FOUND", method
+        await kept.root.call(method, **fields)
+
+
+@pytest.mark.parametrize(("method", "name"), [("RetryRuns", FAILED), ("CancelRuns", TIMER)])
+async def test_only_an_admin_retries_or_cancels_an_earlier_run(kept, method, name):
+    before = kept.state.runs[name]
+    for dry in True, False:
+        (item,) = (await kept.new.call(method, names=[name], validate_only=dry)).results
+        assert (item.name, item.status.code) == (name, StatusCode.NOT_FOUND.value[0])
+        swept = await kept.new.call(method, parent="red", filter="*", validate_only=dry)
+        assert swept.matched_count == 0
+    assert kept.state.runs[name] == before
+    assert (await kept.root.call(method, names=[name])).changed_count == 1
+
+
+@pytest.mark.parametrize("keep", [False, True])
+async def test_a_key_of_the_earlier_team_is_free(kept, keep):
+    fields = {"name": JOB, "key": "bob", "delay": {"seconds": 60}, "keep_existing": keep}
+    due_ms = kept.state.runs[TIMER].due_time_ms
+    run = (await kept.new.call("TriggerJobLater", request_id="own", **fields)).run
+    assert (run.name, run.replaced, run.kept) == (f"{JOB}/manual-own", False, False)
+    assert (await kept.new.call("GetByKey", name=JOB, key="bob")).run.name == run.name
+    assert (await kept.new.call("CancelByKey", name=JOB, keys=["bob"])).cancelled_count == 1
+    earlier = kept.state.runs[TIMER]
+    assert (earlier.state, earlier.due_time_ms) == (RunState.PENDING, due_ms)
+
+
+async def test_older_rules_are_not_asked_to_replace_or_cancel_an_earlier_timer(kept, monkeypatch):
+    monkeypatch.setattr(kept.state, "schema", schemas.EARLIER_RUNS - 1)
+    before = kept.state.runs[TIMER]
+    await kept.new.error("TriggerJob", name=JOB, key="bob")
+    await kept.new.error("CancelByKey", name=JOB, keys=["bob"])
+    assert kept.state.runs[TIMER] == before
+    assert (await kept.new.call("CancelByKey", name=JOB, keys=["eve"])).cancelled_count == 0
+
+
+async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
+    session = await (await kept.teams.user("worker:red")).work("red")
+    own = await kept.new.trigger(JOB)
+    assert await fail(session) == own
+    assert "offboarded" in (await kept.root.run(WAITING)).state_reason
+    (stall,) = (await kept.root.call("GetJob", name=JOB)).job.stalls
+    assert (stall.kind, list(stall.runs)) == ("withheld", [WAITING])
+    release = {"namespaces": [{"name": "red"}], "merge": True, "release_runs": True}
+    owner = await kept.teams.user("owner:red")
+    assert (await owner.error("ApplyAccess", **release)).reason == "PERMISSION_DENIED"
+    await command(kept.teams, stall.fix.partition("run: tocsin ")[2])
+    assert (await session.lease()).run == WAITING
+    assert not (await kept.root.call("GetJob", name=JOB)).job.stalls
+    assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"
+
+
+async def test_an_earlier_runs_failure_reaches_no_subscription_of_the_next_team(kept):
+    await kept.new.create("red/alerts", handler="other", notify={"jobs": []})
+    await command(kept.teams, "access grant red --release-runs")
+    session = await (await kept.teams.user("worker:red")).work("red")
+    assert await fail(session) == WAITING
+    own = await kept.new.trigger(JOB)
+    await fail(session)
+    runs = (await kept.root.call("ListRuns", parent="red/alerts")).runs
+    assert [run.event.run for run in runs] == [own]
+
+
+@pytest.mark.parametrize("overlap", ["SKIP", "QUEUE_ONE"])
+@pytest.mark.parametrize("has_failed", [False, True])
+async def test_the_schedule_continues_past_a_withheld_run(teams, overlap, has_failed):  # noqa: F811
+    state, retry = state_of(teams), {"max_attempts": 2, "initial_backoff": {"seconds": 60}}
+    every = {"schedules": [{"every": {"seconds": 1}}], "retry_policy": retry}
+    await teams.root.create(JOB, overlap_policy=f"OVERLAP_POLICY_{overlap}", **every)
+    if has_failed:
+        await fail(await (await teams.user("worker:red")).work("red"))
+    await until(lambda: state.runs_by_job.get(JOB, ()))
+    new = await hand_over(teams)
+    earlier = {name: state.runs[name].covers_count for name in state.runs_by_job.get(JOB, ())}
+    await new.call("ResumeJob", name=JOB)
+    lease = await (await (await teams.user("worker:red")).work("red")).lease()
+    assert (await new.run(lease.run)).state == run_pb2.RUN_STATE_LEASED
+    assert {name: state.runs[name].covers_count for name in earlier} == earlier
+
+
+async def test_a_deleted_jobs_runs_are_hidden_while_its_last_lease_lasts(teams):  # noqa: F811
+    await teams.root.create(JOB, lease_duration={"seconds": 600})
+    session = await (await teams.user("worker:red")).work("red")
+    name = await teams.root.trigger(JOB, request_id="secret")
+    await session.lease()
+    new = await hand_over(teams, "")
+    assert (await teams.root.run(name)).state == run_pb2.RUN_STATE_LEASED
+    assert await mentions(new) == set()
+    assert (await new.error("LocateLog", run=name)).reason == "RUN_NOT_FOUND"
+
+
+async def test_the_next_team_can_use_the_same_request_ids(teams):  # noqa: F811
+    old, job = await teams.user("editor:red"), {"name": JOB, "handler": "h", "queue": "red"}
+    await old.call("CreateJob", job=job, request_id="create")
+    await old.trigger(JOB, request_id="first", key="ann")
+    new = await hand_over(teams, "")
+    await until(lambda: JOB not in state_of(teams).jobs)
+    await new.call("CreateJob", job=job, request_id="create")
+    for is_repeat in False, True:
+        run = (await new.call("TriggerJob", name=JOB, request_id="first")).run
+        assert (run.name, run.repeated) == (f"{JOB}/manual-first", is_repeat)
+    reused = await new.error("TriggerJob", name=JOB, request_id="first", key="bob")
+    assert reused.reason == "REQUEST_ID_REUSED"
+
+
+async def test_a_request_id_does_not_return_a_kept_jobs_earlier_run(kept):
+    error = await kept.new.error("TriggerJob", name=JOB, request_id="secret-waiting")
+    assert (error.reason, "manual-" in repr(error)) == ("REQUEST_ID_REUSED", False)
+
+
+async def test_reinstating_shows_and_starts_the_runs_again(teams):  # noqa: F811
+    user = await teams.user("editor:red")
+    await user.create(JOB)
+    name = await user.trigger(JOB)
+    await teams.policy("red", [])
+    assert (await user.error("GetRun", name=name)).reason == "RUN_NOT_FOUND"
+    policy = {"namespaces": [{"name": "red", "queues": ["red"]}], "reinstate": True}
+    await teams.root.call("ApplyAccess", **policy)
+    assert (await user.run(name)).name == name
+    assert (await (await (await teams.user("worker:red")).work("red")).lease()).run == name
