@@ -13,7 +13,6 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -194,7 +193,8 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         for job in filter(is_paused_by_a_person, pruned):
             _output.note(f"warning: {kept_line(job)}")
             gone.remove(job.name)
-        lost = losses.of_jobs(client, filterfalse(is_paused_by_a_person, pruned), keep=True)
+        pruned = [job for job in pruned if not is_paused_by_a_person(job)]
+        lost = losses.of_jobs(client, pruned, keep=True)
         refused = _refusals(plans, steps)
         done = not options["dry_run"] and not (options["strict"] and refused)
         if done:
