@@ -17,7 +17,9 @@ from tocsin_node.archive.records import (
     Batch,
     Contents,
     Coverage,
+    Damage,
     Rows,
+    Span,
     Status,
     Unavailable,
 )
@@ -35,6 +37,7 @@ STALLED_MS = 15_000
 NICENESS = 10
 PROMPT_PROCESSES = 3
 ENTRIES_AT_ONCE = 1_000
+DAMAGED_MAX = 100  # being repaired at once; a later read finds the others again
 ABOVE_RAFT_MARGIN_BYTES = 2 * 1024**3  # more than run logs leave, so the archive stops first
 
 log = logging.getLogger("tocsin_node.archive")
@@ -47,10 +50,12 @@ class Archive:
 
     Attributes:
         contents: as last read from the file.
+        damaged: the records that cannot be decoded, with the elapsed time of the next repair.
     """
 
     def __init__(self, replica: Replica, node_id: str) -> None:
         self.contents = Contents()
+        self.damaged: dict[Damage, int] = {}
         self._replica, self._node_id = replica, node_id
         self._feed = feed.Feed(replica)
         folder = replica.config.archive_dir(node_id)
@@ -79,6 +84,20 @@ class Archive:
         """How long the oldest unwritten entry has waited."""
         entries = self._feed.entries
         return self._replica.clock.elapsed_ms() - entries[0].elapsed_ms if entries else 0
+
+    @property
+    def unwritten(self) -> Span | None:
+        """The oldest entry that waits to be written."""
+        return self._feed.entries[0].span if self._feed.entries else None
+
+    @property
+    def is_failing(self) -> bool:
+        return bool(self._problem)
+
+    def report(self, damage: Damage) -> None:
+        if damage not in self.damaged and len(self.damaged) < DAMAGED_MAX:
+            log.warning("the archive has a damaged record among the %s of %s", *damage[:2])
+            self.damaged[damage] = 0
 
     def status(self) -> Status:
         if not self.is_on:
@@ -235,6 +254,11 @@ class Archive:
             yield f"{subject} cannot be written: its process or disk does not respond"
         elif self._feed.has_overflowed:
             yield f"{subject} cannot keep up; it needs more CPU or a faster disk"
+        if self.damaged:
+            yield (
+                f"{subject} has a damaged record, so check its disk; if no other node has a copy "
+                "to replace it, the alarm lasts until the record expires"
+            )
         if self._lost_since_ms is not None:
             yield (
                 f"{subject} was deleted, so a new one is filled from the other nodes; "

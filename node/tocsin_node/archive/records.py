@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from tocsin_node.core.model import Job, Record, Run
 
 BATCH_BYTES = 2 * 1024**2  # a write or an answer ends with the record that reaches this size
+
+_T = TypeVar("_T")
 
 decode_run = msgspec.msgpack.Decoder(Run).decode
 decode_job = msgspec.msgpack.Decoder(Job).decode
@@ -20,6 +23,22 @@ class Unavailable(Exception):
 
 class TimedOut(Unavailable):
     """A query reached its time limit."""
+
+
+class Damage(NamedTuple):
+    """Locates a record that cannot be decoded."""
+
+    table: str
+    job: str
+    time_ms: int  # a run's end, or a definition's beginning
+
+
+def decoded(decode: Callable[[bytes], _T], record: bytes) -> _T | None:
+    """Returns None if the record is damaged."""
+    try:
+        return decode(record)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
 
 
 class Rows(NamedTuple):

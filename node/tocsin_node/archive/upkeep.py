@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from itertools import product
 from typing import Protocol
 
 from msgspec.structs import replace
 
-from tocsin_node.archive import feed, removing, spans
+from tocsin_node.archive import feed, removing, spans, writing
 from tocsin_node.archive.archive import Archive
-from tocsin_node.archive.records import Contents, Cursor, Page, Span, Unavailable
+from tocsin_node.archive.records import Batch, Contents, Cursor, Damage, Page, Span, Unavailable
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.sharding import HOME
@@ -92,6 +93,10 @@ class Upkeep:
         if self._newest(self._archive.contents) is None:
             self._archive.mark_position()  # The file is new, and the log may be idle.
             return
+        for damage, due_ms in list(self._archive.damaged.items()):
+            if now_ms >= due_ms:
+                self._archive.damaged[damage] = now_ms + ASK_EVERY_MS
+                await self._repair(damage)
         if await self._import() or now_ms >= self._ask_ms:
             self._ask_ms = now_ms + ASK_EVERY_MS
             for member in self._members.reachable():
@@ -170,6 +175,22 @@ class Upkeep:
                 page.batch.spans = [span]
             await self._archive.write(page.batch, file)
         log.info("refilled the archive from %s, up to entry %d", member, span.to_index)
+
+    async def _repair(self, damage: Damage) -> None:
+        archive, time_ms = self._archive, damage.time_ms
+        shards = await archive.change(writing.repair, damage, Batch())
+        for member, shard in product(self._members.reachable(), shards):
+            with contextlib.suppress(Unavailable):
+                file = (await self._members.contents(member)).file
+                cursor: Cursor | None
+                cursor = Cursor(shard, time_ms, time_ms, damage.table == "runs", file=file)
+                while cursor is not None and shards:
+                    page = await self._members.page(member, cursor)
+                    shards = await archive.change(writing.repair, damage, page.batch)
+                    cursor = page.following
+        if not shards:
+            del archive.damaged[damage]
+            self._compare_ms = 0
 
     async def _end_missing_jobs(self) -> None:
         """Finds the jobs that were deleted within a gap, or lost in a restore."""

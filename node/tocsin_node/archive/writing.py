@@ -13,7 +13,17 @@ from msgspec.structs import astuple, replace
 
 from tocsin_node.archive import reading, spans
 from tocsin_node.archive.database import Database
-from tocsin_node.archive.records import Batch, Definition, Floor, RunGroup, Unavailable, decode_job
+from tocsin_node.archive.records import (
+    Batch,
+    Damage,
+    Definition,
+    Floor,
+    RunGroup,
+    Unavailable,
+    decode_job,
+    decode_run,
+    decoded,
+)
 from tocsin_node.core.model import Job, Origin, Record, RunProgress, RunState, namespace_of
 
 RESTORE = "restore"  # the action of a definition that a restore brought back
@@ -60,6 +70,29 @@ def write(database: Database, batch: Batch, free_bytes: int = 0, file: str = "")
             sql.execute("DELETE FROM spans")
             sql.executemany("INSERT INTO spans VALUES (?,?,?,?,?,?,?)", map(astuple, held))
     return own
+
+
+def repair(database: Database, damage: Damage, batch: Batch) -> list[int]:
+    """Replaces damaged rows with a peer's intact records. Returns the shards of those left."""
+    table, job, time_ms = damage
+    column, key = ("end_ms", "name") if table == "runs" else ("time_ms", "version")
+    decode = decode_run if table == "runs" else decode_job
+    with database.transaction() as sql:
+        text = f"SELECT {key}, rowid, shard, record FROM {table} WHERE {column} = ? AND job = ?"  # noqa: S608
+        rows = sql.execute(text, (time_ms, job))
+        left = {row[0]: row[1:3] for row in rows if decoded(decode, row[3]) is None}
+        delete = f"DELETE FROM {table} WHERE rowid = ?"  # noqa: S608
+        for group in batch.runs:
+            for record, owner_ms in zip(group.records, group.owners_ms, strict=True):
+                if (run := decoded(decode_run, record)) and run.name in left:
+                    sql.execute(delete, left.pop(run.name)[:1])
+                    _add_runs(sql, RunGroup(group.source, [record], [owner_ms]))
+        for each in batch.definitions:
+            new = decoded(decode_job, each.record)
+            if new and new.name == job and new.version in left:
+                sql.execute(delete, left.pop(new.version)[:1])
+                _add_definition(sql, each)
+    return sorted({shard for _, shard in left.values()})
 
 
 def raise_floor(sql: sqlite3.Connection, floor: Floor) -> None:

@@ -11,15 +11,15 @@ from typing import NamedTuple
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.archive.records import decode_job
-from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.archive.records import Damage, decode_job
+from tocsin_node.core.model import namespace_of
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token, not_a_token
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history._selection import END, LATEST
-from tocsin_node.service.history.reading import Reading, gaps_text, time_text
+from tocsin_node.service.history.reading import Damaged, Reading, gaps_text, time_text
 
 ROWS_MAX = 100  # in one query for changes
 
@@ -104,11 +104,11 @@ class Definitions(ServiceBase):
             found = await archive.query(sql, [max(first, resume), last, time_ms, size])
             # Again, because rows may have been removed meanwhile.
             await _require_complete(archive, namespace_of(first), time_ms)
-        for row in starmap(_Row, found.rows):
-            if not _is_visible(archive, row):
-                raise _incomplete("one of them belongs to another owner of the namespace")
-            response.jobs.append(_definition(decode_job(row.record)))
-            await archive.pace.pause_if_expired()
+            for row in starmap(_Row, found.rows):
+                if not _is_visible(archive, row):
+                    raise _incomplete("one of them belongs to another owner of the namespace")
+                response.jobs.append(_definition(archive, row))
+                await archive.pace.pause_if_expired()
         if found.is_cut or len(found.rows) == size:
             # A space sorts before every character of a name.
             response.next_page_token = encode_token((0, f"{response.jobs[-1].name} "), *parameters)
@@ -161,7 +161,7 @@ def _is_visible(archive: Reading, row: _Row) -> bool:
 
 def _change(archive: Reading, row: _Row, earlier: _Row | None) -> job_pb2.JobChange | None:
     """Returns None for a version that changed nothing a user sets, as after a tzdata update."""
-    job = _definition(decode_job(row.record))
+    job = _definition(archive, row)
     if row.is_deleted:
         change = job_pb2.JobChange(kind="deleted", before=job)
     elif earlier is None or earlier.uid != row.uid:
@@ -169,7 +169,7 @@ def _change(archive: Reading, row: _Row, earlier: _Row | None) -> job_pb2.JobCha
             kind="created" if row.version == row.uid else "updated", after=job
         )
     else:
-        before = _definition(decode_job(earlier.record))
+        before = _definition(archive, earlier)
         if before == job and not earlier.is_deleted:
             return None
         change = job_pb2.JobChange(kind="updated", before=before, after=job)
@@ -184,7 +184,10 @@ def _change(archive: Reading, row: _Row, earlier: _Row | None) -> job_pb2.JobCha
     return change
 
 
-def _definition(job: Job) -> job_pb2.Job:
+def _definition(archive: Reading, row: _Row) -> job_pb2.Job:
+    job = archive.decode(decode_job, row.record, Damage("definitions", row.job, row.time_ms))
+    if job is None:
+        raise Damaged
     proto = _convert.definition(job.name, job.spec)
     proto.uid, proto.paused = job.uid, job.paused
     return proto

@@ -60,12 +60,16 @@ async def read(
     found, state = Exported(after), archive.state
     applied: Key = state.time_ms, state.index + 1, ""
     with archive.required():
-        if not await archive.flush():  # The cursor would pass the runs that are not written yet.
-            raise RequestError("ARCHIVE_UNAVAILABLE", archive.reach.problem)
+        written = applied
+        if not await archive.flush() and (span := archive.unwritten):
+            # The cursor must not pass the runs that are not written yet.
+            written = span.from_ms, span.from_index + 1, ""
+            if written <= after:
+                raise RequestError("ARCHIVE_UNAVAILABLE", archive.reach.problem)
         coverage = await archive.coverage(parent.namespace or namespace_of(parent.job))
         sql = "SELECT end_ms FROM runs WHERE end_ms > ? ORDER BY end_ms LIMIT 1 OFFSET ?"
         beyond = (await archive.query(sql, [after[0], SCANNED_MAX])).rows
-        until = min(applied, (beyond[0][0], 0, "")) if beyond else applied
+        until = min(written, (beyond[0][0], 0, "")) if beyond else written
         try:
             if await _fill(found, archive, parent, wanted, page=page, until=until):
                 found.scanned, found.response.caught_up = max(after, until), until == applied
@@ -73,8 +77,9 @@ async def read(
             if found.scanned == after:
                 raise
     found.response.reach.CopyFrom(archive.reach)
-    found.response.gap = 0 < after[0] < coverage.runs_since_ms or any(
-        first_ms <= found.scanned[0] and after[0] < last_ms for first_ms, last_ms in coverage.gaps
+    gaps = [gap for gap in coverage.gaps if written == applied or gap[0] < written[0]]
+    found.response.gap |= 0 < after[0] < coverage.runs_since_ms or any(
+        first_ms <= found.scanned[0] and after[0] < last_ms for first_ms, last_ms in gaps
     )
     return found
 
@@ -101,7 +106,9 @@ async def _fill(
             key = row.end_ms, row.end_index, row.name
             if not (archive.shows(row) and parent.holds(row.job)):
                 continue  # A cursor must not name a run that the caller may not see.
-            if wanted.matches(run := archive.decoded(row), run.template):
+            if (run := archive.decoded(row)) is None:
+                found.response.gap = True
+            elif wanted.matches(run, run.template):
                 proto = archive.shown(run)
                 proto.payload = await archive.payload(run)
                 if not page.takes(proto.ByteSize()):

@@ -6,16 +6,15 @@ SQL text is built only from constants. Everything that a caller sends is a bound
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-
-import msgspec
+from typing import TypeVar
 
 from tocsin.v1 import run_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.archive.archive import Archive
-from tocsin_node.archive.records import Coverage, Rows, TimedOut, Unavailable
+from tocsin_node.archive.records import Coverage, Damage, Rows, Span, TimedOut, Unavailable, decoded
 from tocsin_node.core import schemas
 from tocsin_node.core.model import SECOND_MS, namespace_of
 from tocsin_node.core.store.state import State
@@ -28,6 +27,14 @@ from tocsin_node.service.context import CallContext
 WITHIN_S = 2.0  # for all the queries of a request that memory can partly answer
 REQUIRED_WITHIN_S = 5.0  # for those of a request that only the archive can answer
 GRACE_S = 0.2  # for a query to report that it reached its time limit
+
+_T = TypeVar("_T")
+_DAMAGED = "the archive has a damaged record; try again in a minute, or see tocsin doctor"
+_FAILING = "the archive cannot be written, as when its disk is full; tocsin doctor shows why"
+
+
+class Damaged(Exception):
+    """The answer needs a record that cannot be decoded."""
 
 
 class Reading:
@@ -64,8 +71,8 @@ class Reading:
             self.reach.problem = "the archive could not be searched within the time limit"
         except Unavailable:  # Its message can name files, which only operators should see.
             self.reach.problem = "the archive is unavailable; tocsin doctor shows why"
-        except msgspec.DecodeError:
-            self.reach.problem = "the archive has a damaged record"
+        except Damaged:
+            self.reach.problem = _DAMAGED
 
     @contextmanager
     def required(self) -> Iterator[None]:
@@ -84,8 +91,20 @@ class Reading:
     async def flush(self) -> bool:
         """Waits briefly for the applied entries to be written. Returns whether they are."""
         if not (is_written := await self._archive.flush(self._left_s() * 0.75)):
-            self.reach.problem = "the archive has not caught up with the newest changes"
+            behind = "the archive has not caught up with the newest changes"
+            self.reach.problem = _FAILING if self._archive.is_failing else behind
         return is_written
+
+    @property
+    def unwritten(self) -> Span | None:
+        return self._archive.unwritten
+
+    def decode(self, decode: Callable[[bytes], _T], record: bytes, place: Damage) -> _T | None:
+        """Returns None for a damaged record, and reports it to the caller and for repair."""
+        if (found := decoded(decode, record)) is None:
+            self._archive.report(place)
+            self.reach.problem = _DAMAGED
+        return found
 
     async def coverage(self, namespace: str, *, of_runs: bool = True) -> Coverage:
         """Fills in `reach` for a namespace, or for all. Call `flush` first."""

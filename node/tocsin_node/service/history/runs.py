@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from tocsin.v1 import run_pb2
 from tocsin_node.admission import Parent
-from tocsin_node.archive.records import TimedOut, decode_job, decode_run
+from tocsin_node.archive.records import Damage, TimedOut, decode_job, decode_run
 from tocsin_node.core.model import Extra, KeyState, Run, namespace_of
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import RunFilter
@@ -81,12 +81,15 @@ class ArchivedRuns(Reading):
             WHERE job = ? AND key = ? AND key != ''
             ORDER BY create_ms DESC, create_index DESC, end_index DESC LIMIT 1"""
         with self.optional():
-            if self.is_on and await self.flush():
+            if self.is_on:
+                is_written = await self.flush()
                 coverage = await self.coverage(namespace_of(job))
                 for row in await self._visible(sql, [job, key]):
-                    if not (gaps := [gap for gap in coverage.gaps if gap[1] >= row.create_ms]):
+                    gaps = [gap for gap in coverage.gaps if gap[1] >= row.create_ms]
+                    if is_written and not gaps:
                         return row.name
-                    self.reach.problem = f"{gaps_text(gaps)}; the last known run is {row.name}"
+                    why = gaps_text(gaps) if is_written else self.reach.problem
+                    self.reach.problem = f"{why}; the last known run is {row.name}"
         return ""
 
     async def in_ranges(
@@ -134,7 +137,7 @@ class ArchivedRuns(Reading):
                     position = row.create_ms, row.name
                     if position in runs or self.is_in_memory(row) or not parent.holds(row.job):
                         continue
-                    if wanted.matches(run := self.decoded(row), run.template):
+                    if (run := self.decoded(row)) and wanted.matches(run, run.template):
                         runs[position], last = self.shown(run), position
                         if not page.takes(runs[position].ByteSize()):
                             break
@@ -190,8 +193,9 @@ class ArchivedRuns(Reading):
         live = self.state.runs.get(run.name)
         return live is not None and live.create_index == run.create_index
 
-    def decoded(self, row: Row) -> Run:
-        run = decode_run(row.record)
+    def decoded(self, row: Row) -> Run | None:
+        if not (run := self.decode(decode_run, row.record, Damage("runs", row.job, row.end_ms))):
+            return None
         newest = self.state.keyed.newest(run.job, run.origin.key)
         if row.is_superseded or newest not in ("", run.name):
             return replace(run, origin=replace(run.origin, key_state=KeyState.SUPERSEDED))
@@ -214,10 +218,12 @@ class ArchivedRuns(Reading):
                 return (parent and parent.origin.payload) or b""
         if (job := self.state.job(run.job)) is not None and job.version == run.version:
             return job.payload
-        sql = "SELECT record FROM definitions WHERE job = ? AND uid = ? AND version = ? LIMIT 1"
-        rows = (await self.query(sql, [run.job, run.uid, run.version])).rows
+        sql = "SELECT record, time_ms FROM definitions WHERE (job, uid, version) = (?, ?, ?)"
+        for record, time_ms in (await self.query(sql, [run.job, run.uid, run.version])).rows:
+            if job := self.decode(decode_job, record, Damage("definitions", run.job, time_ms)):
+                return job.payload
         # Memory comes last, because it may keep a past version without its payload.
-        past = decode_job(rows[0][0]) if rows else self.state.versions.get((run.job, run.version))
+        past = self.state.versions.get((run.job, run.version))
         return past.spec.payload if past else b""
 
     async def _named(self, name: str) -> Run | None:
