@@ -1,4 +1,4 @@
-"""A polling HTTP job through an upgrade from 0.4.0, and the loss of its worker."""
+"""A polling HTTP job through an upgrade, and the loss of its worker."""
 
 from datetime import timedelta
 
@@ -6,22 +6,29 @@ import pytest
 
 from tests.support.cluster import PATIENCE_S
 from tests.support.http_site import reply, site
-from tests.support.released import V0_4, until_shards_use
+from tests.support.released import V0_4, V0_5, until_shards_use
 from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job, RetryPolicy, RunState
+from tocsin_node.core.command import SCHEMA
 
 __all__ = ["site"]
 
 
-@pytest.mark.parametrize("release", [V0_4], ids=str)
-async def test_polling_waits_for_the_upgrade_and_outlives_its_worker(mixed, released, site):
+@pytest.mark.parametrize(
+    ("release", "field", "more"),
+    [(V0_4, "poll_until", {}), (V0_5, "poll_url", {"poll_url": "/status"})],
+    ids=["0.4.0", "0.5.0"],
+)
+async def test_polling_waits_for_the_upgrade_and_outlives_its_worker(
+    mixed, released, site, *, field, more
+):
     scratch, config = mixed.scratch, str(mixed.scratch.config)
     worker = ["-m", "tocsin", "-c", config, "worker", "http", "--allow-network", "127.0.0.1/32"]
     site.answers = {"/": reply(202, Location="/status"), "/status": reply(202)}
     job = Job(
         name="polls",
         handler="http",
-        payload=Job.json(url=site.url, method="POST", poll_until=200, poll_interval_s=0.1),
+        payload=Job.json(url=site.url, method="POST", poll_until=200, poll_interval_s=0.1, **more),
         lease_duration=timedelta(seconds=6),
         retry_policy=RetryPolicy(initial_backoff=timedelta(seconds=1)),
     )
@@ -34,10 +41,10 @@ async def test_polling_waits_for_the_upgrade_and_outlives_its_worker(mixed, rele
     async with AsyncClient(config, timeout=PATIENCE_S) as client:
         await client.apply_job(Job(name="plain", handler="http", payload=Job.json(url=site.url)))
         await make_leader(mixed, client, "n1")
-        with pytest.raises(FailedPrecondition, match="too old for the field poll_until"):
+        with pytest.raises(FailedPrecondition, match=f"too old for the field {field}"):
             await client.apply_job(job)
         mixed.start_node("n1", released=False)
-        await until_shards_use(mixed, client, 8, [0])
+        await until_shards_use(mixed, client, SCHEMA, [0])
         await client.apply_job(job)
         run = await client.trigger("polls")
         scratch.environment["old"] = released

@@ -86,3 +86,11 @@ async def test_a_message_that_the_built_in_worker_cannot_run_gets_a_warning(site
 async def test_openapi_lists_the_keys(site):
     schemas = json.loads((await site.http("/openapi.json")).content)["components"]["schemas"]
     assert schemas["JobFile"]["properties"]["body"] == {"description": "Request body for url."}
+
+
+async def test_the_later_settings_of_an_http_job_are_stored(site):
+    oauth2 = {"token_url": URL, "client_id": "a", "secret_name": "b", "form.tenant": "c"}
+    keys = {"url": URL + "{{secret.key}}", "poll_until": "a is present", "oauth2": oauth2}
+    keys |= {"poll_url": "/{{response.id}}", "trusted_origins": ["https://*.example.com"]}
+    job = (await call(site, "CreateJob", {"job": "a", **keys}))["job"]
+    assert json.loads(base64.b64decode(job["payload"])).items() >= keys.items()

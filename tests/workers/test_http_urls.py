@@ -58,7 +58,7 @@ async def test_an_event_and_the_workers_log_show_only_the_host(site, caplog, pat
         async with Cluster.embedded() as cluster:
             await cluster.serve(create_http_worker(policy=LOCAL))
             error = await delivered(cluster, site, {"url": site.url + path})
-    assert error.startswith("url: expected" if " " in path else f"GET {site.url} returned 500")
+    assert error.startswith("url: got" if " " in path else f"GET {site.url} returned 500")
     assert error.splitlines()[0] in caplog.text
     assert ("SECRET" in error + caplog.text, "cron" in error + caplog.text) == (False, False)
 

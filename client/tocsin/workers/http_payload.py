@@ -78,6 +78,7 @@ _OWN_HEADERS = frozenset(
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}")
 _PLACE = re.compile(r"\{\{\s*([A-Za-z_]*)\s*\}\}")
 _URL_PLACE = re.compile(r"\{\{\s*([A-Za-z_]*|(?:secret|response)\.[^{}\s]*)\s*\}\}")
+_URL_START = re.compile(r"^(\w+://)?(?:[^/?#]*@)?([^/?#]*[/?#]?)(.?)", re.DOTALL)
 _LIKE_SECRET = re.compile(r"\{\{\s*secrets?\.")
 _ORIGIN = re.compile(r"(https?://)(\*\.(?=[^.]+\.[^.:/]))?([^*/?#]{1,300})/?")
 _FORM_FIELD = re.compile(r"form\.(?!(?:client_id|client_secret|password)$)[\w.:-]{1,128}", re.ASCII)
@@ -398,30 +399,28 @@ def _check_headers(key: str, headers: object) -> None:
 
 def check_url(url: object) -> urllib.parse.SplitResult:
     """The parts of a URL that may be called, encoded as ASCII. Raises HttpPayloadError."""
-    # No error quotes the URL, which can hold a key.
-    allowed = f"expected an http or https URL of at most {URL_LENGTH_MAX} printable characters"
+    allowed = f"an http or https URL of at most {URL_LENGTH_MAX} printable characters"
     if not isinstance(url, str) or len(url) > URL_LENGTH_MAX:
-        raise HttpPayloadError(allowed, "url")
+        raise _wrong_url(url, allowed)
     plain = _URL_PLACE.sub("x", url)
     if not plain.isprintable() or " " in plain:
-        raise HttpPayloadError(f"{allowed}; percent-encode spaces and other characters", "url")
+        raise _wrong_url(url, f"{allowed}; percent-encode other characters")
     try:
         parts = urllib.parse.urlsplit(url)
         port = parts.port
     except ValueError:
-        raise HttpPayloadError("expected a valid host name and port", "url") from None
+        raise _wrong_url(url, "a valid host name and port") from None
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
-        raise HttpPayloadError(allowed, "url")
+        raise _wrong_url(url, allowed)
     if "@" in parts.netloc:
-        problem = "expected no user name or password; send credentials in a header"
-        raise HttpPayloadError(problem, "url")
+        raise _wrong_url(url, "no user name or password; send credentials in a header")
     if "{" in parts.netloc or "}" in parts.netloc:
-        raise HttpPayloadError("expected a host without placeholders", "url")
+        raise _wrong_url(url, "a host without placeholders")
     _check_places("url", url)
     try:
         netloc = _ascii_netloc(parts.netloc)
     except ValueError:
-        raise _wrong("url", parts.netloc, "a valid host name") from None
+        raise _wrong_url(url, "a valid host name") from None
     return parts._replace(netloc=netloc, path=quoted(parts.path), query=quoted(parts.query))
 
 
@@ -531,6 +530,14 @@ def is_header_text(value: str) -> bool:
 
 def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def _wrong_url(url: object, expected: str) -> HttpPayloadError:
+    """Quotes only the scheme and host, because the rest can hold a key."""
+    if isinstance(url, str):
+        scheme, host, rest = _URL_START.findall(url[:URL_LENGTH_MAX])[0]
+        url = scheme + host + (rest and "...")
+    return _wrong("url", url, expected)
 
 
 def _wrong(where: str, got: object, expected: str) -> HttpPayloadError:

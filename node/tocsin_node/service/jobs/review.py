@@ -13,6 +13,7 @@ from tocsin import _scripts
 from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
 from tocsin.v1 import job_pb2
+from tocsin.workers.http_payload import HttpPayload
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.config import Config
@@ -331,3 +332,10 @@ def _of_payload(job: job_pb2.Job) -> Iterator[str]:
         except ValueError as error:
             problem = error.__cause__ or error
             yield f"`tocsin worker {job.handler}` cannot run this payload: {problem}"
+            return
+        is_suspect = job.handler == "http" and b"{{" in job.payload
+        if is_suspect and HttpPayload.from_json_bytes(job.payload).has_unexpanded_secret():
+            yield (
+                "a secret's placeholder is sent as text: only a URL takes {{secret.NAME}}, and "
+                "a header takes a secret from --secret-header HEADER=NAME (secret_headers)"
+            )
