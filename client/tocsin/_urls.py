@@ -23,8 +23,13 @@ _CUT_REQUEST = re.compile(r"(?<=\[\.\.\.\]\s)\S+(?= returned \d{3})")
 
 def error_without_paths(message: str) -> str:
     """An attempt's error, in which each URL is only a scheme and a host."""
-    urls = _REQUEST.findall(message)[:1]
-    return without_paths(_CUT_REQUEST.sub(_MASK, message), urls)
+    # A node converts the events of a whole summary at once, so most must be cheap.
+    if "[...]" in message:
+        message = _CUT_REQUEST.sub(_MASK, message)
+    if not any(mark in message for mark in ("://", ":\\/", "?")):
+        return message
+    request = _REQUEST.search(message)
+    return without_paths(message, [request[1]] if request else [])
 
 
 def without_paths(text: str, urls: Iterable[str] = ()) -> str:
