@@ -65,6 +65,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     },
     9: {
         "ApplyAccessRequest": ("release_runs",),
+        "ResumeJobRequest": ("end_restore",),
         "RestoredJob": ("plain_pause", "resume_time"),
         "TriggerJobsRequest.Trigger": ("restored",),
     },

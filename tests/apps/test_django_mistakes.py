@@ -237,3 +237,32 @@ def test_a_trigger_that_fails_after_the_commit_loses_no_other(run):
         trigger_on_commit(confirm, "c")
     """)
     assert printed.split() == ["bad1", "a", "bad2", "b", "bad1", "c"]
+
+
+def test_cancel_on_commit_follows_the_transaction_and_keeps_its_place(run):
+    printed = run("""
+        django.setup()
+        from django.db import transaction
+        from shop.jobs import confirm
+        from tocsin.django import cancel_on_commit, trigger_on_commit
+
+        with Cluster.embedded() as cluster, cluster.sync_client() as client:
+            from tocsin.django import worker
+            worker.sync(client)
+            job = confirm.using(client)
+            with transaction.atomic():
+                for key in "a", "b", "c":
+                    trigger_on_commit(job.using(key=key, delay="1h"), key)
+                cancel_on_commit(job, iter(["a", "b"]), reason="order withdrawn")
+                trigger_on_commit(job.using(key="b", delay="1h"), "b")
+                with transaction.atomic():
+                    cancel_on_commit(job, "c")
+                    transaction.set_rollback(True)
+                for keys in 7, "", ["c"] * 1_001:
+                    with pytest.raises((TypeError, ValueError)):
+                        cancel_on_commit(job, keys)
+                with pytest.raises(TypeError):
+                    cancel_on_commit(print, "c")
+            print(*(job.get(key).state for key in "abc"), job.get("a").state_reason)
+    """)
+    assert printed == "CANCELLED PENDING PENDING order withdrawn\n"

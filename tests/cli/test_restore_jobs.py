@@ -1,5 +1,6 @@
 """`tocsin backup restore-jobs`, and the warning of the prune that makes it necessary."""
 
+import json
 import tarfile
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -154,6 +155,7 @@ def test_future_timers_return_once_and_give_way_to_newer_ones(site, tmp_path):
     assert "cancellations are unknown" in site(f"{restore} --timers").stderr
     client.cancel_by_key(job, "cancelled")
     assert not site.json(f"{restore} --timers")["changes"]
+    site(f"{restore} --resume")
     site.advance(at(8))
     assert [ctx.due_time for ctx in site.ran(job)] == [at(5), at(6), at(7)]
     ctx, arguments = site.calls[0]
@@ -239,3 +241,130 @@ def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
 def kept(job):
     spec = structs.replace(job.spec, calendars=(), schedules=tuple(map(bare, job.spec.schedules)))
     return spec, job.anchor_time_ms, job.run_count
+
+
+def with_timers(site, folder, keys):
+    """Deletes a job with a timer for each key, and returns the command that brings it back."""
+    site.job("alpha/remind", overlap_policy="ALLOW", keep_runs=1)
+    for key in keys:
+        site.client.trigger("alpha/remind", key=key, at=at(20), args={"timer": key})
+    restore = back_up(site, folder)
+    delete_all(site)
+    site.advance(5)
+    return restore
+
+
+def sent(site):
+    site.advance(at(21))
+    return sorted(str(arguments["timer"]) for _, arguments in site.calls if "timer" in arguments)
+
+
+@pytest.mark.parametrize("by_deploy", [False, True])
+def test_a_key_that_was_used_or_cancelled_stays_so_after_its_runs_are_gone(
+    site, tmp_path, by_deploy
+):
+    client, job = site.client, "alpha/remind"
+    restore = with_timers(site, tmp_path, ["used", "never set", "cancelled", None, "untouched"])
+    site.job(job, overlap_policy="ALLOW", keep_runs=1) if by_deploy else site(restore)
+    client.cancel_by_key(job, "never set")
+    for key in "used", "other":
+        client.trigger(job, key=key)
+        site.advance(5)
+    (change,) = site.json(f"{restore} --timers")["changes"]
+    assert change["detail"].startswith("3,")
+    client.cancel_by_key(job, "cancelled")
+    client.cancel_runs([run.name for run in client.list_runs(job) if not run.key])
+    for _ in range(2):
+        client.trigger(job)
+        site.advance(5)
+    assert {run.key for run in client.list_runs(job)} == {"", "untouched"}
+    assert not site.json(f"{restore} --timers")["changes"]
+    site(f"{restore} --resume")
+    assert sent(site) == ["untouched"]
+
+
+def test_a_key_that_is_cancelled_after_the_plan_stays_cancelled(site, tmp_path, monkeypatch):
+    restore = with_timers(site, tmp_path, ["a", "b"])
+    site(restore)
+    site(f"{restore} --resume")
+    review = "tocsin_node.cli.restore_jobs._review"
+    monkeypatch.setattr(review, lambda *_, **__: site.client.cancel_by_key("alpha/remind", "a"))
+    site(f"{restore} --timers")
+    assert sent(site) == ["b"]
+
+
+def test_timers_whose_keys_may_have_been_used_need_an_option(site, tmp_path, monkeypatch):
+    monkeypatch.setattr("tocsin_node.core.store.used_keys.KEYS_MAX", 1)
+    restore = with_timers(site, tmp_path, ["a", "b"])
+    site(restore)
+    site.client.cancel_by_key("alpha/remind", ["a", "other"])
+    done = site.json(f"{restore} --timers", 1)
+    assert not done["changes"]
+    assert "--include-unknown" in done["refused"]["1 timer of alpha/remind"]
+    site(f"{restore} --timers --include-unknown")
+    site(f"{restore} --resume")
+    assert sent(site) == ["b"]
+
+
+def test_restored_timers_wait_for_the_resume_and_outlast_any_skip(site, tmp_path):
+    restore = with_timers(site, tmp_path, ["a", None])
+    site(restore)
+    site(f"{restore} --timers")
+    site(f"{restore} --resume")
+    site("job pause alpha/remind --hold")
+    assert sent(site) == []
+    site("job resume alpha/remind --skip")
+    site.advance(5)
+    assert len(site.calls) == 2
+
+
+def test_restored_timers_get_the_current_args_and_command(site, tmp_path):
+    def define(version):
+        site.job("alpha/call", payload=Job.json(host=version))
+        site(f"job create alpha/shell --update --command {version} --env HOST={version}")
+
+    define("first")
+    site.client.trigger("alpha/call", key="k", at=at(20), args={"n": 1})
+    site.client.trigger("alpha/shell", key="k", at=at(20), env={"N": "1"})
+    define("second")
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    site.advance(5)
+    site(restore)
+    define("third")
+    site(f"{restore} --timers")
+    call, shell = (
+        json.loads(site.client.get_by_key(f"alpha/{name}", "k").payload)
+        for name in ("call", "shell")
+    )
+    assert call == {"host": "third", "n": 1}
+    assert (shell["command"], shell["env"]) == ("third", {"HOST": "third", "N": "1"})
+
+
+def test_the_last_step_gives_a_paused_job_its_own_pause_back(site, tmp_path):
+    client, options = (
+        site.client,
+        {"plain": "", "until": "--until 2027-03-01T05:30Z", "paused-again": ""},
+    )
+    options |= {"held": "--hold --until 2027-03-01T05:30Z", "ended": "--until 2027-03-01T01:30Z"}
+    for name, given in options.items():
+        site.job(f"alpha/{name}")
+        site(f"job pause alpha/{name} --note ann {given}")
+
+    def pauses():
+        jobs = client.list_jobs("alpha")
+        return {job.name[6:]: (job.paused_by, job.held, job.resume_time) for job in jobs}
+
+    before, restore = pauses(), back_up(site, tmp_path)
+    delete_all(site)
+    site.advance(5)
+    site(restore)
+    site("job pause alpha/paused-again --hold")
+    site.advance(at(2))
+    assert set(pauses().values()) == {("PERSON", True, None)}
+    assert [len(site.json(f"{restore} --resume")["changes"]) for _ in range(2)] == [4, 0]
+    site.advance(5)
+    ended = {"ended": (None, False, None), "paused-again": ("PERSON", True, None)}
+    assert pauses() == before | ended
+    site.advance(at(6))
+    assert {name for name, (cause, *_) in pauses().items() if cause} == {"plain", "paused-again"}

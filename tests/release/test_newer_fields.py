@@ -16,7 +16,7 @@ EXEMPT = {
         Job.paused_by Job.skipped_from_time Job.skipped_to_time Queue.paused_by
         Queue.earlier_resume_time Queue.earlier_pause_note
         Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
-        Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count
+        Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count Job.held_for_restore
         Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
         Job.first_unrepaired_time Job.last_unrepaired_time
         Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count

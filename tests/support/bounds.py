@@ -166,6 +166,7 @@ BOUNDS = {
     "store.sorted_ints.CHUNK_SIZE": Bound(2),
     "store.state.RUNS_DROPPED_MAX": Bound(2, "end_entry", "self.run_drops_left <= 0"),
     "store.state.TERMS_MAX": Bound(2, "begin_term", "len(self.terms) == TERMS_MAX"),
+    "store.used_keys.KEYS_MAX": Bound(1),
     "store.timers.STALE_MIN": Bound(0, "add", "len(self._heap) >= 2 * stored + STALE_MIN"),
     "transfer.exporting.PIECE_BYTES": Bound(1_024),
     "transfer.exporting.SCAN_STEP": Bound(3),
@@ -204,6 +205,7 @@ EXEMPT = {
         "rules.retry._JITTER_PERMILLE",
         "store.large_dict.STAGGER_EVERY",
         "store.run_index.FINISHED_SHIFT",
+        "store.used_keys._DIGEST_BYTES",
         "store.versions.PARTS",
     ],
 }

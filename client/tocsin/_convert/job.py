@@ -226,6 +226,11 @@ def from_job(message: job_pb2.Job) -> Job:
         resume_time=optional_time(message, "resume_time"),
         silent=message.silent,
         held_run_count=message.held_run_count,
+        skipped_run_count=(
+            message.skipped_run_count if message.HasField("skipped_run_count") else None
+        ),
+        skipped_timer_count=message.skipped_timer_count,
+        held_for_restore=message.held_for_restore,
         catchup_count=message.catchup_count,
         catchup_run_count=message.catchup_run_count,
         warnings=tuple(message.warnings),

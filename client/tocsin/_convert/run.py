@@ -67,6 +67,7 @@ def from_run(message: run_pb2.Run) -> Run:
         repeated=message.repeated,
         key=message.key,
         superseded=message.superseded,
+        key_cancelled=message.key_cancelled,
         replaced=message.replaced,
         kept=message.kept,
         archived=message.archived,

@@ -50,6 +50,12 @@ def sweep(
             _output.note(
                 f"skipped {counted_runs(count)} superseded by a newer run with the same key"
             )
+        if count := result.cancelled_key_count:
+            data["cancelledKeyCount"] = str(count)
+            _output.note(
+                f"skipped {counted_runs(count)} whose key was cancelled; --include-cancelled-keys "
+                "retries such runs too"
+            )
         if count := result.dropped_count:
             data["droppedCount"] = str(count)
             _output.note(

@@ -68,6 +68,7 @@ def print_run(run: Run) -> None:
             ("run", run.name),
             *([("key", run.key)] if run.key else []),
             *([("superseded", "its key has a newer run")] if run.superseded else []),
+            *([("key cancelled", "a retry by filter skips it")] if run.key_cancelled else []),
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),

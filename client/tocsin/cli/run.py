@@ -593,6 +593,11 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
     is_flag=True,
     help="Also retry the runs that failed as upstream-unmet and need these.",
 )
+@click.option(
+    "--include-cancelled-keys",
+    is_flag=True,
+    help="With --filter, also retry the runs whose key was cancelled.",
+)
 @_bulk_options
 @global_options
 @pass_settings
@@ -606,8 +611,8 @@ def retry(
     job definition, unless you pass --current, for example after correcting the command.
 
     With --filter, retries all matching runs except those that succeeded, missed their start
-    deadline, or have a newer run with their key. The cluster does this in batches and continues if
-    this command is interrupted.
+    deadline, have a newer run with their key, or whose key was cancelled. The cluster does this in
+    batches and continues if this command is interrupted.
 
     Exit codes: 0 all requeued, 3 some runs were not found, 4 some were refused for another reason.
 
@@ -617,6 +622,8 @@ def retry(
       tocsin run retry --filter 'state=FAILED ended>=2026-11-29T07:00:00Z' --dry-run
       tocsin run retry --filter state=FAILED --job billing/report --yes
     """
+    if bulk["include_cancelled_keys"] and bulk["filter_"] is None:
+        raise click.UsageError("--include-cancelled-keys needs --filter; a named run is retried")
     if key is not None:
         job = _job_of_key(names, bulk)
         with settings.client() as client:
@@ -637,6 +644,7 @@ def retry(
                 parent_of(bulk["job"]),
                 current_definition=bulk["current"],
                 ignore_needs=bulk["ignore_needs"],
+                include_cancelled_keys=bulk["include_cancelled_keys"],
                 **options,
             ),
             parent=parent_of(bulk["job"]),

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from tocsin import _convert
 from tocsin._convert.common import to_enum
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client._base import ServiceCalls
-from tocsin.types import HandledJob, Job, PauseCause
+from tocsin.client._names import to_name
+from tocsin.client._triggered import batches
+from tocsin.types import HandledJob, ItemResult, Job, PauseCause, Trigger
 from tocsin.v1 import job_pb2, queue_pb2
 
 RECOVERY_SCHEMA = 8
+RESTORED_TIMERS_SCHEMA = 9
 
 
 class RecoveryCalls(ServiceCalls):
@@ -20,6 +25,7 @@ class RecoveryCalls(ServiceCalls):
         job: Job,
         *,
         anchor_time: datetime,
+        keep_pause: bool = False,
         request_id: str | None = None,
         validate_only: bool = False,
     ) -> Job:
@@ -31,6 +37,8 @@ class RecoveryCalls(ServiceCalls):
             job: The job as it was. It keeps its `occurrence_run_count`, and the cause and note of
                 its pause, if it had one.
             anchor_time: When it was first created. Its intervals count from then.
+            keep_pause: Remember whether its pause was a hold, and when it ends, for `end_restore`.
+                Needs release 0.6.0.
 
         Raises:
             AlreadyExists: The name is taken.
@@ -53,9 +61,60 @@ class RecoveryCalls(ServiceCalls):
                 pause_note=job.pause_note if job.paused else "",
             ),
         )
+        if keep_pause and job.paused:
+            request.restored.plain_pause = not job.held
+            if job.resume_time is not None:
+                request.restored.resume_time.CopyFrom(_convert.timestamp(job.resume_time))
         await self._require_schema(RECOVERY_SCHEMA, "restoring a job")
+        await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
         return _convert.from_job(response.job)
+
+    async def end_restore(self, name: str, *, request_id: str | None = None) -> Job:
+        """Gives a job that is `held_for_restore` its own pause back. Any other is left unchanged.
+
+        Example:
+            >>> old = client.pause_job(client.create_job(Job(name="tidy", handler="clean")).name)
+            >>> client.delete_job("tidy")
+            >>> job = client.restore_job(old, anchor_time=old.create_time, keep_pause=True)
+            >>> job.held, client.end_restore("tidy").held
+            (True, False)
+        """
+        request = job_pb2.ResumeJobRequest(
+            name=to_name(name), request_id=request_id_or_new(request_id), end_restore=True
+        )
+        await self._require_fields(request)
+        response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
+        return _convert.from_job(response.job)
+
+    async def restore_timers(
+        self, timers: Sequence[Trigger], *, if_unknown: bool = False, validate_only: bool = False
+    ) -> list[ItemResult]:
+        """Sets timers from a backup, and returns a result for each. Needs release 0.6.0.
+
+        A timer is refused as `KEY_USED` if its job has used or cancelled its key, and as
+        `KEY_UNKNOWN` if the job no longer knows that. One without a key needs a `request_id`.
+
+        Args:
+            if_unknown: Set a timer instead of refusing it as `KEY_UNKNOWN`.
+            validate_only: Only check the keys.
+
+        Example:
+            >>> client.cancel_by_key("report", "order-7")
+            0
+            >>> client.restore_timers([Trigger("report", key="order-7", delay="1h")])[0].reason
+            'KEY_USED'
+        """
+        await self._require_schema(RESTORED_TIMERS_SCHEMA, "restoring timers")
+        results: list[ItemResult] = []
+        for batch in batches(timers, new_request_id()):
+            for each in batch.triggers:
+                each.restored.if_unknown, each.restored.validate_only = if_unknown, validate_only
+            done = await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
+            for each, result in zip(batch.triggers, done.results, strict=True):
+                item = _convert.from_item_status(each.name, result.status)
+                results.append(replace(item, key=each.key))
+        return results
 
     async def skip_handled(
         self, namespace: str, until: datetime | None, *, validate_only: bool = False

@@ -400,6 +400,7 @@ class RunCalls(ServiceCalls):
         *,
         current_definition: bool = False,
         ignore_needs: bool = False,
+        include_cancelled_keys: bool = False,
         validate_only: bool = False,
         progress: Progress | None = None,
         request_id: str | None = None,
@@ -408,6 +409,7 @@ class RunCalls(ServiceCalls):
 
         The arguments are those of `cancel_matching` and `retry_runs`. Runs that missed their start
         deadline are not retried, nor are those that a newer run of their key has superseded.
+        Runs whose key was cancelled with `cancel_by_key` need `include_cancelled_keys`.
 
         Example:
             >>> client.retry_matching("state=FAILED", validate_only=True).matched_count
@@ -417,6 +419,7 @@ class RunCalls(ServiceCalls):
             filter=filter,
             current_definition=current_definition,
             ignore_needs=ignore_needs,
+            include_cancelled_keys=include_cancelled_keys,
             parent=to_name(parent),
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
@@ -446,6 +449,7 @@ async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | No
             matched_jobs={each.job: each.run_count for each in response.matched_jobs},
             dropped_count=getattr(response, "dropped_count", 0),
             superseded_count=getattr(response, "superseded_count", 0),
+            cancelled_key_count=getattr(response, "cancelled_key_count", 0),
         )
         if not response.in_progress:
             return change

@@ -238,6 +238,8 @@ class Client:
     move_runs = _blocking(AsyncClient.move_runs)
     update_runs = _blocking(AsyncClient.update_runs)
     restore_job = _blocking(AsyncClient.restore_job)
+    end_restore = _blocking(AsyncClient.end_restore)
+    restore_timers = _blocking(AsyncClient.restore_timers)
     skip_handled = _blocking(AsyncClient.skip_handled)
     dismiss_failures = _blocking(AsyncClient.dismiss_failures)
     get_demand = _blocking(AsyncClient.get_demand)

@@ -163,7 +163,7 @@ async def trigger_all(
     made: list[AsyncTriggeredRun] = []
     refused: list[ItemResult] = []
     answers: list[job_pb2.TriggerJobsResponse | None] = []
-    batches = list(_batches(triggers, request_id))
+    parts = list(batches(triggers, request_id))
     open_: list[ApiError] = []
     # Concurrent batches can overtake each other, but the last setting of a key must win.
     turns = asyncio.Semaphore(1 if repeats_key(each.key for each in triggers) else BATCHES_MAX)
@@ -178,8 +178,8 @@ async def trigger_all(
                 open_.append(error)
                 return None
 
-    answers = await asyncio.gather(*(work(batch) for batch in batches))
-    for batch, answer in zip(batches, answers, strict=True):
+    answers = await asyncio.gather(*(work(batch) for batch in parts))
+    for batch, answer in zip(parts, answers, strict=True):
         for each, result in zip(batch.triggers, answer.results if answer else (), strict=False):
             if result.HasField("run"):
                 made.append(AsyncTriggeredRun._read(result.run, client))
@@ -197,7 +197,7 @@ async def trigger_all(
     return AsyncTriggeredRuns(made, refused, client)
 
 
-def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.TriggerJobsRequest]:
+def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.TriggerJobsRequest]:
     batch, size_bytes = job_pb2.TriggerJobsRequest(request_id=request_id), 0
     trace = propagation.current()
     for number, each in enumerate(triggers):

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from tocsin.django._commit import on_commit
@@ -15,7 +16,9 @@ if TYPE_CHECKING:
 
     worker: Worker
 
-__all__ = ["trigger_on_commit"]  # not `worker`, which tools would build by listing the names
+# Not `worker`, which tools would build by listing the names.
+__all__ = ["cancel_on_commit", "trigger_on_commit"]
+_REASON_CHARS_MAX = 256
 
 
 def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> None:
@@ -29,13 +32,41 @@ def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) 
             size is one that no cluster accepts. These are checked immediately, so that the error
             can still roll the transaction back.
     """
-    if not hasattr(job, "payload"):
-        raise TypeError(f"{job!r} is not a function that was declared with @worker.job")
+    _check_declared(job)
     from tocsin.worker._declared import check_trigger  # noqa: PLC0415 - see `__getattr__`
 
     check_trigger(job, args, kwargs)
     args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit
     on_commit(lambda: job.trigger(*args, **kwargs))
+
+
+def cancel_on_commit(
+    job: JobFunction[..., Any], keys: str | Iterable[str], /, *, reason: str = ""
+) -> None:
+    """Cancels the runs of one or more keys after the commit, as `trigger_on_commit` triggers.
+
+    After a rollback, nothing is cancelled. A transaction's triggers and cancellations are sent in
+    the order of the calls.
+
+    Raises:
+        TypeError, ValueError: No cluster accepts the keys or the reason. These are checked
+            immediately, so that the error can still roll the transaction back.
+    """
+    _check_declared(job)
+    from tocsin._convert.params import KEYS_MAX, to_key  # noqa: PLC0415 - see `__getattr__`
+
+    is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
+    checked = list(map(to_key, keys)) if is_many else [to_key(keys)]
+    if len(checked) > KEYS_MAX:
+        raise ValueError(f"keys: got {len(checked):,}, allowed: at most {KEYS_MAX:,}")
+    if len(reason) > _REASON_CHARS_MAX or not str.isprintable(reason):
+        raise ValueError(f"reason must have at most {_REASON_CHARS_MAX} printable characters")
+    on_commit(lambda: job.cancel(checked, reason=reason))
+
+
+def _check_declared(job: object) -> None:
+    if not hasattr(job, "payload"):
+        raise TypeError(f"{job!r} is not a function that was declared with @worker.job")
 
 
 def __getattr__(name: str) -> Worker:

@@ -37,7 +37,7 @@ class _Callback:
             self._send()
         except Exception as error:
             # Also logged, because only one error is raised, and another callback may raise first.
-            log.exception("a trigger failed after its transaction had committed")
+            log.exception("a trigger or cancellation failed after its transaction had committed")
             self._error = self._error or error
         if self._error is None:
             return

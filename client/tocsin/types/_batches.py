@@ -125,6 +125,7 @@ class WideChange:
             that the filter can match. See `Job.dropped_run_count`.
         superseded_count: For a retry, the runs that were skipped because their keys have newer
             runs. They are not in `matched_count`.
+        cancelled_key_count: The same, for the runs whose keys were cancelled.
         warnings: If nothing matched, the filter's parameters that no job declares. Each is also
             logged.
         timer_count: For a cancellation, how many of the runs were triggered for a time that had not
@@ -136,6 +137,7 @@ class WideChange:
     matched_jobs: Mapping[str, int] = field(default_factory=dict)
     dropped_count: int = 0
     superseded_count: int = 0
+    cancelled_key_count: int = field(default=0, repr=False)
     warnings: tuple[str, ...] = ()
     timer_count: int | None = field(default=None, compare=False, repr=False)
 

@@ -183,6 +183,7 @@ class Run:
             nothing. Check `state`, because the run may have ended.
         key: The key that its trigger gave. Empty for a viewer.
         superseded: A later trigger with the same key has created another run.
+        key_cancelled: It is its key's newest run, and `cancel_by_key` was called for that key.
         replaced: A trigger found this waiting run under its key, and replaced its time and input.
         kept: A trigger with `keep_existing` found this waiting run, and left it unchanged.
         archived: It is no longer in memory, and was read from the archive. It cannot be retried.
@@ -247,6 +248,7 @@ class Run:
     repeated: bool = field(default=False, compare=False)
     key: str = ""
     superseded: bool = field(default=False, compare=False)
+    key_cancelled: bool = field(default=False, compare=False, repr=False)
     replaced: bool = field(default=False, compare=False)
     kept: bool = field(default=False, compare=False)
     archived: bool = field(default=False, compare=False)

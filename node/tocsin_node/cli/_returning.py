@@ -6,6 +6,7 @@ Each plan is the difference between the backup and the cluster, so a repeat does
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -25,11 +26,12 @@ from tocsin.errors import (
     Overloaded,
 )
 from tocsin.schedule import At
-from tocsin.types import After, Job, PauseCause, Trigger
+from tocsin.types import After, ItemResult, Job, PauseCause, Trigger
 from tocsin_node.core.model import manual_run_name
 from tocsin_node.shards.backup.namespace import SavedJob, SavedNamespace
 
 NAMES_SHOWN = 10
+_UNTIL_FINAL = "until the upgrade to 0.6.0 is final"
 TIMERS_AT_ONCE = 250
 # These concern one item, so the others continue.
 REFUSALS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotAllowed, NotFound, Overloaded)
@@ -70,6 +72,7 @@ class Returning:
         self.cluster_id, self._now = status.cluster_id, status.cluster_time or datetime.now(UTC)
         with collecting(None):
             self.live = {job.name: job for job in client.list_jobs(saved.name)}
+        self._is_older = _is_older(client)
         self.missing = [each for each in saved.jobs if each.job.name not in self.live]
         # A job that was never deleted still has its runs, and knows which were cancelled.
         self._deleted = [each for each in saved.jobs if not self._has_survived(each.job)]
@@ -103,7 +106,9 @@ class Returning:
             plan.changes.append(Change("create calendar", name, create))
         for each in self.missing:
             job = replace(each.job, etag=0, paused=self._was_paused(each.job))
-            restore = partial(client.restore_job, job, anchor_time=each.anchor_time)
+            restore = partial(
+                client.restore_job, job, anchor_time=each.anchor_time, keep_pause=not self._is_older
+            )
             try:
                 restore(validate_only=True)
             except REFUSALS as error:
@@ -115,6 +120,12 @@ class Returning:
             plan.changes.append(Change("restore", job.name, restore, "; ".join(self._details(job))))
         if plan.changes:
             self._warn_of_losses(plan, [each.job for each in self.missing])
+        if self._is_older:
+            paused = (each.job for each in self.missing if self._was_paused(each.job))
+            plan.warn(
+                f"{_UNTIL_FINAL}, these pauses come back as holds without an end",
+                (job.name for job in paused if job.resume_time or not job.held),
+            )
         plan.warn("paused by a prune or sync until --resume", (one.name for one in self._retired()))
         plan.warnings += self._lost_links()
         return plan
@@ -181,7 +192,7 @@ class Returning:
                     f"tocsin job update {job.name} {options}"
                 )
 
-    def timers(self) -> Plan:
+    def timers(self, *, include_unknown: bool) -> Plan:
         plan = Plan()
         for each in self._deleted:
             name = each.job.name
@@ -189,39 +200,67 @@ class Returning:
                 continue
             if name not in self.live:
                 plan.refused[name] = "it does not exist; first run this command without --timers"
-            elif triggers := self._unset(self.live[name], timers):
+                continue
+            unset = self._unset(each, timers)
+            triggers, unknown = unset[""], unset["KEY_UNKNOWN"]
+            if include_unknown:
+                triggers += unknown
+            elif unknown:
+                plan.refused[f"{len(unknown):,} timer{'s' * (len(unknown) > 1)} of {name}"] = (
+                    "the job no longer knows which keys it has used or cancelled; add "
+                    "--include-unknown to set them anyway"
+                )
+            keys = (one.key or one.request_id or "" for one in unknown)
+            plan.warn(f"these keys of {name} may have been used or cancelled since", keys)
+            if triggers:
                 first = shown_instant(min(one.at for one in triggers if one.at))
                 detail = f"{len(triggers):,}, the first due {first}"
-                plan.changes.append(
-                    Change("set timers of", name, partial(self._set, triggers), detail)
-                )
+                apply = partial(self._set, triggers, include_unknown)
+                plan.changes.append(Change("set timers of", name, apply, detail))
         if plan.changes:
             plan.warnings += [
                 "later cancellations are unknown: a timer that was cancelled or moved between the "
                 "backup and the deletion comes back as it was",
                 "timers keep their keys, but their run names and idempotency keys change",
-                "each timer starts when it is due, even while its job is held",
             ]
+            if self._is_older:
+                plan.warnings.append(
+                    f"{_UNTIL_FINAL}, a timer starts when it is due even while its job is held, "
+                    "and a used or cancelled key is set again if it has no stored run"
+                )
         plan.warn("these runs were due, may not have run, and do not come back", self.lost_runs())
         return plan
 
-    def _unset(self, job: Job, timers: dict[str, Trigger]) -> list[Trigger]:
-        """Leaves out the timers that the job has, or has had, since it came back."""
+    def _unset(self, saved: SavedJob, names: Iterable[str]) -> dict[str, list[Trigger]]:
+        """The timers that the job has no run for, by the reason against setting them, or ""."""
+        job = self._client.get_job(saved.job.name)
         keys = {run.name: run.key for run in self._client.list_runs(job.name)}
         used, found = set(keys.values()), []
-        for name, each in timers.items():
+        for name in names:
+            each = saved.timer_for(name, job)
             # The cluster may remember the first request ID, and would take it for a repeat.
             id_ = "restored-" + hashlib.sha256(f"{name} {job.uid}".encode()).hexdigest()[:32]
             if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):
                 found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
-        return found
+        if self._is_older:
+            return defaultdict(list, {"": found})
+        by_reason = defaultdict(list)
+        results = self._client.restore_timers(found, validate_only=True)
+        for each, result in zip(found, results, strict=True):
+            # Any other refusal is reported when the timer is set.
+            is_about_key = result.reason in ("KEY_USED", "KEY_UNKNOWN")
+            by_reason[result.reason if is_about_key else ""].append(each)
+        return by_reason
 
-    def _set(self, triggers: Sequence[Trigger]) -> None:
-        refused = [
-            each
-            for at in range(0, len(triggers), TIMERS_AT_ONCE)
-            for each in self._client.trigger_many(triggers[at : at + TIMERS_AT_ONCE]).refused
-        ]
+    def _set(self, triggers: Sequence[Trigger], include_unknown: bool) -> None:
+        refused: list[ItemResult] = []
+        for at in range(0, len(triggers), TIMERS_AT_ONCE):
+            part = triggers[at : at + TIMERS_AT_ONCE]
+            if self._is_older:
+                refused += self._client.trigger_many(part).refused
+            else:
+                results = self._client.restore_timers(part, if_unknown=include_unknown)
+                refused += (each for each in results if each.reason not in ("", "KEY_USED"))
         if refused:
             message = f"{len(refused):,} of {len(triggers):,} timers were refused, the first with"
             raise FailedPrecondition(f"{message}: {refused[0].message}")
@@ -234,8 +273,12 @@ class Returning:
             if job.paused_by is PauseCause.RESTORE or job.name in retired:
                 detail = "paused by a prune or sync" if job.name in retired else ""
                 plan.changes.append(Change("resume", job.name, partial(self._resume, job), detail))
-        left = {job.name for job in jobs if job.paused} - {each.name for each in plan.changes}
-        plan.warn("these jobs stay paused until tocsin job resume", left)
+            elif job.held_for_restore:
+                end = partial(self._client.end_restore, job.name)
+                plan.changes.append(Change("put back the pause of", job.name, end))
+        resumed = {each.name for each in plan.changes if each.action == "resume"}
+        left = {job.name for job in jobs if job.paused} - resumed
+        plan.warn("these jobs stay paused until their pause ends, or tocsin job resume", left)
         plan.warn("these jobs are still missing", (each.job.name for each in self.missing))
         plan.warnings += self._lost_links()
         return plan
@@ -244,3 +287,14 @@ class Returning:
         if self._client.get_job(job.name).paused_by not in (None, job.paused_by):
             raise FailedPrecondition("it was paused again after the plan was made")
         self._client.resume_job(job.name)
+
+
+def _is_older(client: Client) -> bool:
+    """Whether the cluster's schema is too old to remember used keys and a job's own pause."""
+    try:
+        client.restore_timers([])
+    except FailedPrecondition as error:
+        if error.reason != "SCHEMA_TOO_OLD":
+            raise
+        return True
+    return False

@@ -21,6 +21,11 @@ from tocsin_node.shards.backup import namespace as saved_namespace
 @click.argument("file", type=READABLE_FILE)
 @click.option("--namespace", required=True, metavar="NAME", help="The namespace to bring back.")
 @click.option("--timers", is_flag=True, help="Second step: set the jobs' future timers again.")
+@click.option(
+    "--include-unknown",
+    is_flag=True,
+    help="With --timers, also set those whose keys may have been used or cancelled since.",
+)
 @click.option("--resume", is_flag=True, help="Last step: resume the jobs that were not paused.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
 @_plan.yes_option
@@ -33,6 +38,7 @@ def restore_jobs(
     file: Path,
     namespace: str,
     timers: bool,
+    include_unknown: bool,
     resume: bool,
     dry_run: bool,
     yes: bool,
@@ -52,6 +58,8 @@ def restore_jobs(
     """
     if timers and resume:
         raise click.UsageError("--timers and --resume are separate steps; run --timers first")
+    if include_unknown and not timers:
+        raise click.UsageError("--include-unknown needs --timers")
     if not NAME_PART.fullmatch(namespace := namespace.removesuffix("/")):
         raise click.UsageError("--namespace takes the name of one namespace, such as billing")
     try:
@@ -64,7 +72,10 @@ def restore_jobs(
             f"{namespace} as of {shown_instant(saved.time.replace(microsecond=0))}: "
             f"jobs: {len(saved.jobs):,}, missing now: {len(found.missing):,}"
         )
-        plan = found.timers() if timers else found.resumes() if resume else found.jobs()
+        if timers:
+            plan = found.timers(include_unknown=include_unknown)
+        else:
+            plan = found.resumes() if resume else found.jobs()
         if saved.cluster_id != found.cluster_id:
             plan.warnings.append(
                 f"the backup is of cluster {saved.cluster_id}, not {found.cluster_id}"

@@ -531,6 +531,9 @@ class Pause(Record, frozen=True):
     is_automatic: Annotated[bool, Since(8)] = False  # `pause_after_failures` began the hold
     # The first and last nominal time that edits have skipped during the pause.
     skipped_ms: Annotated[tuple[int, int] | None, Since(8)] = None
+    # A restored job is held until its review ends. If its own pause differed, this is whether
+    # that was a hold, and its `until_ms`.
+    own: Annotated[tuple[bool, int] | None, Since(9)] = None
 
 
 class FinishDeadline(Record, frozen=True):

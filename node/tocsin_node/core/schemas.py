@@ -167,6 +167,8 @@ REPLACES_RESTORED_TIMERS = 9
 HOLDS_TIMERS = 9
 # Cancelling a key left no mark, and neither did evicting its run.
 MARKS_KEYS = 9
+# A part missed an argument of its parent's trigger that had become a parameter.
+PARTS_KEEP_INPUT = 9
 # Time without a leader counted toward `needs_timeout`, and a backup's time was not recorded.
 OUTAGES = 9
 # Skipping handled work created no run of a stopped `after` job, and stored no result for one.

@@ -29,6 +29,7 @@ from tocsin_node.core.model import (
     Incident,
     Job,
     JobSpec,
+    KeyState,
     Lease,
     Misfire,
     OnExcluded,
@@ -95,6 +96,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     proto.pause_note = stored.pause_note
     if (pause := state.pauses.get(stored.name)) is not None:
         proto.held = pause.hold_index > 0
+        proto.held_for_restore = pause.own is not None
         put_time(proto.resume_time, pause.until_ms or None)
         proto.silent = silence.is_silent(state, stored.name)
         put_skipped(proto, pause.skipped_ms)
@@ -317,6 +319,7 @@ def run(
     put_input(proto, state, stored)
     if stored.origin.key_state:
         proto.superseded = stored.origin.is_superseded
+        proto.key_cancelled = stored.origin.key_state is KeyState.CANCELLED
     if stored.event is not None:
         event(proto.event, stored.event)
     if stored.state is RunState.RETRY_WAIT:

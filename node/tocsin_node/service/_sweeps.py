@@ -29,6 +29,7 @@ from tocsin_node.core.movement import ArrivalStep
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.rules import splitting
 from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.schemas import MARKS_KEYS
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import spawn
@@ -57,6 +58,7 @@ class SweepRequest:
     reason: str = ""
     current_definition: bool = False
     ignore_needs: bool = False
+    include_cancelled_keys: bool = False
 
     def as_of(self, time_ms: int) -> SweepRequest:
         """Returns the request, limited to runs created (for a retry: ended) by `time_ms`."""
@@ -179,7 +181,7 @@ class Sweeps:
             if not sweep.retry:
                 part = splitting.cancellable(self._replica.state, part)
             at += len(part)
-            is_last = at >= len(names)
+            is_last, schema = at >= len(names), self._replica.state.schema
             command = SweepRuns(
                 key,
                 sweep.retry,
@@ -188,6 +190,7 @@ class Sweeps:
                 last=is_last,
                 current_definition=sweep.current_definition,
                 ignore_needs=sweep.ignore_needs,
+                include_cancelled_keys=sweep.include_cancelled_keys and schema >= MARKS_KEYS,
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)
@@ -208,21 +211,24 @@ class Sweeps:
         while part := list(islice(names, CHECK_EVERY)):
             for name in part:
                 run = state.runs.get(name)
-                if run is None or (sweep.retry and run.origin.is_superseded):
+                if run is None or (
+                    sweep.retry and run.origin.is_obsolete(sweep.include_cancelled_keys)
+                ):
                     continue
                 if self._is_wanted(run, sweep, index):
                     found.append(name)
             await pace.pause_if_expired()
         return found
 
-    async def superseded_count(self, sweep: SweepRequest) -> int:
-        """How many runs a retry skips because their keys have newer runs."""
-        state, count = self._replica.state, 0
+    async def obsolete_counts(self, sweep: SweepRequest) -> tuple[int, int]:
+        """How many runs a retry skips because their keys have newer runs, or were cancelled."""
+        state, counts = self._replica.state, Counter[bool]()
         names = list(chain.from_iterable(state.keyed.superseded.values()))
+        names += () if sweep.include_cancelled_keys else state.keyed.cancelled
         async for part in self._slices.begin().parts(names):
-            runs = filter(None, map(state.runs.get, part))
-            count += sum(self._is_wanted(run, sweep, state.index + 1) for run in runs)
-        return count
+            for run in filter(None, map(state.runs.get, part)):
+                counts[run.origin.is_superseded] += self._is_wanted(run, sweep, state.index + 1)
+        return counts[True], counts[False]
 
     async def dropped_count(self, sweep: SweepRequest) -> int:
         """How many runs that a retry could have matched are no longer kept."""

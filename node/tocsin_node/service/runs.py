@@ -290,12 +290,16 @@ class RunService(ServiceBase):
             return await self._explain_archived(response, context)
         sweep = _sweep_request(request, context.caller, faults, retry=True)
         sweep = dataclasses.replace(
-            sweep, current_definition=current, ignore_needs=request.ignore_needs
+            sweep,
+            current_definition=current,
+            ignore_needs=request.ignore_needs,
+            include_cancelled_keys=request.include_cancelled_keys,
         )
         response = run_pb2.RetryRunsResponse(**await self._sweep(request, sweep, faults, context))
         response.dropped_count = await self.sweeps.dropped_count(sweep)
         if not response.in_progress:
-            response.superseded_count = await self.sweeps.superseded_count(sweep)
+            skipped = await self.sweeps.obsolete_counts(sweep)
+            response.superseded_count, response.cancelled_key_count = skipped
         return response
 
     async def _explain_archived(
@@ -711,6 +715,7 @@ class _Watch:
 
 def _retry_method(request: run_pb2.RetryRunsRequest) -> str:
     method = "RetryRuns/current" if request.current_definition else "RetryRuns"
+    method += "/cancelled-keys" * request.include_cancelled_keys
     return method + "/ignore-needs" * request.ignore_needs + "/downstream" * request.downstream
 
 

@@ -25,7 +25,7 @@ _names = click.argument(
 @click.option(
     "--hold",
     is_flag=True,
-    help="Also keep waiting runs, retries and runs created by --after from starting.",
+    help="Also keep waiting runs, timers, retries and runs created by --after from starting.",
 )
 @until_option
 @silent_option
@@ -44,7 +44,7 @@ def pause(
 ) -> None:
     """Pause the schedules of jobs, in the order given, stopping at the first error.
 
-    Running attempts continue, and manual triggers still work.
+    Running attempts continue, and triggers for now still start.
 
     \b
     Examples:
@@ -64,7 +64,10 @@ def pause(
 @click.command(short_help="Resume paused jobs.")
 @_names
 @click.option(
-    "--skip", is_flag=True, help="Skip what came due during the pause, and cancel held runs."
+    "--skip",
+    is_flag=True,
+    help="Skip what came due during the pause, and cancel held runs. Timers that are not yet due, "
+    "were set during the hold or were restored are kept.",
 )
 @global_options
 @pass_settings
@@ -84,7 +87,7 @@ def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
         def change(name: str) -> tuple[Job, list[str]]:
             before = client.get_job(name)
             job = client.resume_job(name, skip=skip)
-            return job, [*_after_resume(before, skip=skip), *job.warnings]
+            return job, [*_after_resume(before, job, skip=skip), *job.warnings]
 
         _change_each(settings, names, "resumed", change)
 
@@ -142,10 +145,12 @@ def _after_pause(job: Job) -> Iterator[str]:
         yield f"will still run: {'; '.join(continuing)}. Add --hold to keep them from starting."
 
 
-def _after_resume(before: Job, *, skip: bool) -> Iterator[str]:
+def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
     parts = []
-    if before.held_run_count:
-        parts.append(_counted(before.held_run_count, "held run"))
+    count = before.held_run_count if after.skipped_run_count is None else after.skipped_run_count
+    if count:
+        timers = f" ({_counted(after.skipped_timer_count, 'timer')} that had come due)"
+        parts.append(_counted(count, "held run") + timers * bool(after.skipped_timer_count))
     if 0 < before.catchup_run_count < before.catchup_count and not skip:
         parts.append(f"{covering(before.catchup_run_count, before.catchup_count)} from the pause")
     elif before.catchup_count:
@@ -154,6 +159,8 @@ def _after_resume(before: Job, *, skip: bool) -> Iterator[str]:
         yield f"{'skipped' if skip else 'starting now'}: {' and '.join(parts)}"
     elif not before.paused:
         yield "was not paused"
+    if (released := before.held_run_count - count) > 0:
+        yield f"starting now: {_counted(released, 'held run')}, as --skip keeps these timers"
 
 
 def _counted(count: int, noun: str) -> str:

@@ -23,6 +23,7 @@ class RestoredJob(Record, frozen=True):
     run_count: int
     cause: PauseCause
     note: str
+    own_pause: Annotated[tuple[bool, int] | None, Since(9)] = None  # see `Pause.own`
 
 
 class CreateJob(Command, frozen=True, tag=2):
@@ -79,6 +80,7 @@ class PauseJob(Command, frozen=True, tag=5):
     until_ms: Annotated[int, Since(6)] = 0
     silent: Annotated[bool, Since(7)] = False
     cause: Annotated[PauseCause | None, Since(8)] = None
+    ends_restore: Annotated[bool, Since(9)] = False  # without `hold`, this also ends a hold
 
 
 class ResumeJob(Command, frozen=True, tag=6):
@@ -110,6 +112,9 @@ class TriggerJob(Command, frozen=True, tag=7):
     only: Annotated[tuple[str, ...], Since(7)] = ()  # if set, run only these parts or hosts
     key: Annotated[str, Since(8)] = ""  # see rules/keyed.py
     keep_existing: Annotated[bool, Since(8)] = False  # leave the key's replaceable run unchanged
+    # Set for a timer from a backup, which is refused if the job has used its key or name.
+    is_restored: Annotated[bool, Since(9)] = False
+    if_unknown: Annotated[bool, Since(9)] = False  # set such a timer even if that is not known
 
 
 class CancelKey(Command, frozen=True, tag=211):

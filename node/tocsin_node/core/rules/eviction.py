@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
+from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (
     count_dropped,
@@ -139,6 +140,7 @@ def _erase(state: State, run: Run) -> None:
     has_input = origin.payload is not None or bool(origin.params or origin.key)
     if origin.key:
         state.keyed.remove(run)
+        used_keys.note_run(state, run)
         origin = replace(origin, key="", key_state=KeyState.NEWEST)
     if has_input:
         origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"")

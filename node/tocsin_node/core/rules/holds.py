@@ -129,6 +129,7 @@ def set_pause(
     hold: bool,
     until_ms: int = 0,
     is_automatic: bool = False,
+    own: tuple[bool, int] | None = None,
 ) -> None:
     """Stores the cause and options of a job's pause.
 
@@ -137,7 +138,7 @@ def set_pause(
             earlier True; only resuming the job does.
         until_ms: when the pause ends, or 0 if it lasts until the job is resumed.
     """
-    pause = replace(pause_of(state, job), until_ms=until_ms)
+    pause = replace(pause_of(state, job), until_ms=until_ms, own=own)
     if state.schema >= schemas.PAUSE_CAUSES:
         pause = replace(pause, cause=cause, is_automatic=is_automatic)
     if hold and not pause.hold_index:

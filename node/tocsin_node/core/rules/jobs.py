@@ -100,7 +100,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     if (old := command.restored) is not None:
         job = replace(job, anchor_time_ms=old.anchor_time_ms, paused=True, pause_note=old.note)
         job = alerts.done_if_ended(state, occurrences.planned(job, plan, run_count=old.run_count))
-        holds.set_pause(state, job.name, old.cause, hold=True)
+        holds.set_pause(state, job.name, old.cause, hold=True, own=old.own_pause)
     elif command.spec.start_paused:
         job = replace(job, paused=True, pause_note=CREATED_PAUSED)
         holds.set_pause(state, job.name, PauseCause.CREATION, hold=True)
@@ -291,6 +291,8 @@ def pause_job(state: State, command: PauseJob) -> Result:
     # A new note acknowledges an automatic hold, which is then reported like any other.
     is_automatic = holds.pause_of(state, job.name).is_automatic and command.note == job.pause_note
     job = replace(job, paused=True, pause_note=command.note)
+    if command.ends_restore and not command.hold:
+        state.put_pause(replace(holds.pause_of(state, job.name), hold_index=0))
     holds.set_pause(
         state,
         job.name,
@@ -432,7 +434,7 @@ def _beginning(state: State, command: TriggerJob) -> tuple[Origin, RunProgress]:
     if begins is None:
         origin = Origin(Cause.TRIGGER, None, now_ms, now_ms, state.index, payload=command.payload)
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
-    is_timer = command.delay_ms or command.at_time_ms or command.key
+    is_timer = command.delay_ms or command.at_time_ms or command.key or command.is_restored
     is_derived = is_timer or command.version or command.default_args
     if not (is_derived or command.params or command.only or command.trace):
         return begins
@@ -446,6 +448,7 @@ def _beginning(state: State, command: TriggerJob) -> tuple[Origin, RunProgress]:
         trace=command.trace,
         digest=command.request.digest if has_digest else b"",
         key=command.key,
+        is_restored=command.is_restored,
     )
     return origin, first_stage(origin) if origin.due_time_ms > now_ms else begins[1]
 
@@ -476,6 +479,8 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     job = state.jobs[command.name]
     if (command.version or job.template.params) and command.version != job.version:
         return checks.stale(job)
+    if command.is_restored and (used := keyed.cannot_restore(state, command)) is not None:
+        return used
     size = len(command.payload or b"") + len(command.params)
     if command.only:
         size += sum(map(len, command.only))

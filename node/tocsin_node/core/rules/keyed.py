@@ -24,10 +24,12 @@ from tocsin_node.core.model import (
     RunProgress,
     RunState,
     changed,
+    manual_run_name,
     new_run,
 )
-from tocsin_node.core.result import Applied, Rejected, Result
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, holds, offboarding, restores, runs, splitting
+from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, release_version
 from tocsin_node.core.store.state import State
 
@@ -154,3 +156,17 @@ def cancel_key(state: State, command: CancelKey) -> Result:
 def _mark_cancelled(state: State, job: str, key: str) -> None:
     if (run := newest(state, job, key)) is not None:
         _mark(state, run, KeyState.CANCELLED)
+    else:
+        used_keys.note(state, job, key)
+
+
+def cannot_restore(state: State, command: TriggerJob) -> Rejected | None:
+    """Why a timer from a backup must not be set: that could undo a later use of its key."""
+    job, name = command.name, manual_run_name(command.name, command.request.id)
+    is_stored = name in state.runs or state.keyed.newest(job, command.key)
+    is_used = is_stored or used_keys.was_used(state, job, command.key or name)
+    if is_used:
+        return Rejected(Reason.KEY_USED, f"job {job} has used or cancelled this timer")
+    if is_used is None and not command.if_unknown:
+        return Rejected(Reason.KEY_UNKNOWN, f"job {job} may have used or cancelled this timer")
+    return None

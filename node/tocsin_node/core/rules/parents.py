@@ -202,6 +202,8 @@ def _put_child(state: State, parent: Run, name: str, origin: Origin, stage: RunP
         is_alike = same_execution(state.spec_of(old), state.spec_of(parent))
         stage = replace(runs.anew(state, old).stage, checkpoint=old.checkpoint if is_alike else b"")
         run = replace(run, origin=replace(old.origin, child=origin.child), stage=stage)
+        if state.schema >= schemas.PARTS_KEEP_INPUT:
+            run = replace(run, origin=replace(run.origin, params=origin.params))
         release_version(state, old)
     put_run(state, run)
 

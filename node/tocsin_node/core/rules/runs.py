@@ -572,12 +572,19 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
 
 def current_origin(state: State, run: Run) -> Origin:
     """Returns a run's `origin` with its input adapted to the job's current definition."""
-    return _with_args(state, _with_params(state, run))
+    filled = _with_params(state, run)
+    if run.origin.child is not None:
+        return replace(run.origin, params=filled.origin.params)
+    return _with_args(state, filled)
 
 
 def _with_params(state: State, run: Run) -> Run:
     if state.schema < schemas.ARGS_FILL_PARAMS:
         return run
+    if (child := run.origin.child) is not None and state.schema >= schemas.PARTS_KEEP_INPUT:
+        parent = state.runs.get(child.parent, run).origin  # It holds the arguments of its children.
+        origin = replace(run.origin, payload=parent.payload, default_args=parent.default_args)
+        run = replace(run, origin=origin)
     return params.with_args_as_params(run, state.jobs[run.job].template)
 
 

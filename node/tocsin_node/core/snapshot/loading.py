@@ -236,8 +236,10 @@ def _load_runs(state: State, rows: _Runs) -> None:
             use_version(state, run)
         if (child := run.origin.child) is not None:
             state.families.put_child(run)
-            # Parents are loaded before their children, so a missing parent has been evicted.
-            if child.parent not in state.runs:
+            # Parents are loaded before their children, so a missing parent has been evicted. So has
+            # one whose name a later run has taken.
+            parent = state.runs.get(child.parent)
+            if parent is None or parent.create_index > run.create_index:
                 state.families.orphans[child.parent] = None
         if run.state not in FINAL_STATES:
             ENTER[run.stage.state](state, own, run)

@@ -29,6 +29,7 @@ from tocsin_node.core.model import (
     LastRun,
     Pause,
     ScopeLimits,
+    UsedKeys,
     namespace_of,
 )
 from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
@@ -393,5 +394,11 @@ TABLES = (
         Offboarding,
         lambda state: state.access.offboarded.values(),
         lambda state, mark: state.access.put(mark),
+    ),
+    Table(
+        "used_keys",
+        UsedKeys,
+        lambda state: state.used_keys.values(),
+        lambda state, used: state.used_keys.update({used.job: used}),
     ),
 )

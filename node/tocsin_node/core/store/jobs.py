@@ -109,6 +109,7 @@ def drop_job(state: State, name: str) -> None:
     state.retention.results.pop(name, None)
     state.dropped_events.pop(name, None)
     state.dropped_runs.pop(name, None)
+    state.used_keys.pop(name, None)
     state.last_runs.pop(name, None)
     state.dismissed.pop(name, None)
     state.failed.pop(name, None)

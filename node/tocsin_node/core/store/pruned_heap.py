@@ -32,6 +32,9 @@ class PrunedHeap(Generic[_Item]):
     def __len__(self) -> int:
         return len(self._new) + len(self._old)
 
+    def __iter__(self) -> Iterator[_Item]:
+        return iter(self._old + self._new)
+
     def push(self, item: _Item, most: int) -> None:
         """Adds an item. Pruning begins once the heap has more than `most` items."""
         heappush(self._new, item)

@@ -16,6 +16,7 @@ from tocsin_node.core.model import (
     Run,
     RunState,
 )
+from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.counters import key_name
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.history import leave_version
@@ -90,6 +91,8 @@ def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     drop_run(state, name)
     if state.schema < schemas.LAST_RESULTS:
         return
+    if run.origin.key or run.origin.is_restored:
+        used_keys.note_run(state, run)
     job, is_success = run.job, run.stage.state is _SUCCEEDED
     # Most evictions are of a success that has a later one, and leave nothing to record.
     own = state.run_indexes[job]

@@ -40,6 +40,7 @@ from tocsin_node.core.model import (
     Scope,
     ScopeKind,
     ScopeLimits,
+    UsedKeys,
     ZoneRules,
 )
 from tocsin_node.core.rerun import Rerun
@@ -213,6 +214,7 @@ class State:
         "tzdata",
         "untriggered",
         "usage",
+        "used_keys",
         "versions",
         "waiting",
         "wide",
@@ -316,6 +318,7 @@ class State:
         self.finished = Finished()
         self.families = Families()
         self.keyed = KeyedRuns()
+        self.used_keys: dict[str, UsedKeys] = {}  # by job
         # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}

@@ -70,6 +70,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "versions": lambda row: len(row[2].payload),
     "jobs": lambda job: len(job.payload),
     "dismissed": lambda row: 9 * len(row[1]),
+    "used_keys": lambda used: len(used.digests),
     "ledger": lambda row: 100 * len(row[2]),
     "results": lambda results: results.size,
     "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
@@ -91,6 +92,7 @@ _OF_JOBS = (
     "dropped_runs",
     "last_runs",
     "dismissed",
+    "used_keys",
 )
 # These sections are installed after all jobs. The state keeps them only while it has a
 # subscription, and that subscription may be one of the moved jobs.
@@ -262,6 +264,7 @@ class _Reader:
             ("pause_times", state.pause_times.get(name)),
             ("dropped_events", state.dropped_events.get(name)),
             ("dropped_runs", state.dropped_runs.get(name)),
+            ("used_keys", state.used_keys.get(name)),
         ):
             if record is not None:
                 rows[section].append(record)

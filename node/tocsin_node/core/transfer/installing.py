@@ -243,7 +243,7 @@ INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
     **dict.fromkeys(("gates", "halts", "incidents"), _plain),
     **dict.fromkeys(("pause_times", "withheld"), _plain),
-    **dict.fromkeys(("last_runs", "dropped_runs", "dismissed"), _plain),
+    **dict.fromkeys(("last_runs", "dropped_runs", "dismissed", "used_keys"), _plain),
     "evicted": _evicted,
     "failing": _while_subscribed,
     "reported": _while_subscribed,

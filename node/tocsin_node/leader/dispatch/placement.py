@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from heapq import heapify, heappop, heappush, heapreplace
+from heapq import heapify, heappop, heapreplace
 
 from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import CHILD_MARK, Job, JobSpec, Overlap, Run, Scope, namespace_of
@@ -94,7 +94,7 @@ class Placement:
         # Blocked runs, by the job, concurrency key or other limit that blocks them, in heaps
         # ordered by `Ticket.rank`. Runs that the same workers can take (a `Pool`) have their own
         # heap, so that a run without a free worker does not hold up runs for other workers.
-        self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
+        self._blocked: dict[Scope, dict[Pool, PrunedHeap[tuple[int, Ticket]]]] = {}
         # A triggered run can start ahead of a parent run that a pause holds back, and the parent's
         # children must then wait for it. For each job, these are the keys of `_blocked` under which
         # such children wait; see `passed_scope`.
@@ -198,8 +198,10 @@ class Placement:
     def _block(self, ticket: Ticket, scope: Scope) -> None:
         ticket.place = BLOCKED
         pool = self.ready.pool_of(ticket.spec, ticket.features)
-        heap = self._blocked.setdefault(scope, {}).setdefault(pool, [])
-        heappush(heap, (ticket.rank(), ticket))
+        heaps = self._blocked.setdefault(scope, {})
+        if pool not in heaps:
+            heaps[pool] = PrunedHeap(_is_blocked)
+        heaps[pool].push((ticket.rank(), ticket), 2 * len(self._tickets) + BATCH_MAX)
         if ticket.spec.fan_out and scope == passed_scope(ticket.run.partition(CHILD_MARK)[0]):
             self._passed.setdefault(ticket.job, {})[scope] = None
 
@@ -303,16 +305,16 @@ class Placement:
         for pool, heap in list(heaps.items()):
             admitted = 0
             yield
-            while heap:
-                _, ticket = heap[0]
+            while first := heap.first():
+                _, ticket = first
                 if ticket.place is not BLOCKED:
-                    heappop(heap)
+                    heap.pop()
                     yield
                     continue
                 blocker = self.capacity.blocker(ticket)
                 if blocker == scope or (admitted and admitted >= self._room(ticket, scope)):
                     break
-                heappop(heap)
+                heap.pop()
                 if blocker is None:
                     self.ready.push((ticket,))
                     admitted += 1
@@ -535,3 +537,7 @@ class Placement:
             del self._tickets[ticket.run]
             if ticket.run not in state.leases and ticket.run in state.waiting:
                 self.place((state.runs[ticket.run],))
+
+
+def _is_blocked(item: tuple[int, Ticket]) -> bool:
+    return item[1].place is BLOCKED

@@ -69,15 +69,15 @@ def catchup_counts(state: State, job: Job, now_ms: int) -> tuple[int, int]:
     return sum(covered.values()), min(len(covered), most)
 
 
-async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:
+async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> list[Run]:
     """Cancels the waiting runs that a job's pause keeps from starting, in small batches.
 
     If this is interrupted, calling it again cancels the remaining runs. A parent run with a running
-    child is kept, and only its other children are cancelled.
+    child is kept, and only its other children are cancelled. Returns the runs, with such parents.
     """
     state = replica.state
     if not holds.is_holding(state, job):
-        return
+        return []
     # Leave the request id off the cancellations, because the `ResumeJob` command that follows them
     # needs that id.
     anonymous = replace(key, id="")
@@ -85,12 +85,14 @@ async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: flo
     running = _running_parents(state, job)
     if running:
         names = [name for name in names if name not in running]
-    await _cancel(replica, names, anonymous, timeout)
+    dropped = await _cancel(replica, names, anonymous, timeout)
     for name in sorted(running):
         if _is_dropped(replica, name):
+            dropped.append(state.runs[name])
             await replica.execute(EndChildren((name,), state.index, SKIPPED), timeout=timeout)
             children = list(state.families.children.get(name, ()))
             await _cancel(replica, children, anonymous, timeout)
+    return dropped
 
 
 def _running_parents(state: State, job: str) -> set[str]:
@@ -99,16 +101,22 @@ def _running_parents(state: State, job: str) -> set[str]:
     return {name.partition(CHILD_MARK)[0] for name in active if name in state.leases}
 
 
-async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: float) -> None:
-    time_slice = TimeSlice(replica.clock)
+async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: float) -> list[Run]:
+    time_slice, dropped = TimeSlice(replica.clock), list[Run]()
     for start in range(0, len(names), CANCELLED_AT_ONCE):
         left = names[start : start + CANCELLED_AT_ONCE]
         while left := [name for name in left if _is_dropped(replica, name)]:
             part = splitting.cancellable(replica.state, left)
             command = for_schema(CancelRuns(key, part, SKIPPED, is_skip=True), replica.state.schema)
+            before = [replica.state.runs[name] for name in part]
             await replica.execute(command, timeout=timeout)
+            now = replica.state.runs
+            dropped += (
+                run for run in before if run.name not in now or now[run.name].cancel_requested
+            )
             del left[: len(part)]
         await time_slice.pause_if_expired()
+    return dropped
 
 
 def _is_dropped(replica: Replica, name: str) -> bool:

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.command import CreateJob, RestoredJob
-from tocsin_node.core.model import PauseCause
+from tocsin_node.core.command import CreateJob, PauseJob, Plan, RequestKey, RestoredJob
+from tocsin_node.core.model import Job, PauseCause
+from tocsin_node.core.rules import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.service._convert import PAUSE_CAUSE
@@ -32,7 +33,12 @@ def read(request: job_pb2.CreateJobRequest, now_ms: int, faults: Violations) -> 
         faults.expected("restored.paused_by", old.paused_by, "a value of PauseCause")
         return None
     note = admission.note(old.pause_note[:NOTE_CHARS_MAX], "restored.pause_note", faults)
-    return RestoredJob(anchor_ms, old.occurrence_run_count, _CAUSES[old.paused_by], note or NOTE)
+    until_ms = admission.time_ms(old.resume_time, "restored.resume_time", faults)
+    if until_ms < 0:
+        faults.add("restored.resume_time", "a time from 1970 on is required")
+    own = (not old.plain_pause, until_ms) if old.plain_pause or until_ms else None
+    cause = _CAUSES[old.paused_by]
+    return RestoredJob(anchor_ms, old.occurrence_run_count, cause, note or NOTE, own)
 
 
 def continued(state: State, command: CreateJob, restored: RestoredJob) -> CreateJob:
@@ -45,3 +51,14 @@ def continued(state: State, command: CreateJob, restored: RestoredJob) -> Create
         calendars=state.calendars_of(command.spec),
     )
     return replace(command, decisions=(), plan=plan, restored=restored)
+
+
+def own_pause(state: State, key: RequestKey, job: Job) -> PauseJob | None:
+    """The command that replaces a restored job's hold with its own pause, if it still has one."""
+    pause = holds.pause_of(state, job.name)
+    if pause.own is None:
+        return None
+    seen = job.uid, job.version, job.mark_time_ms
+    plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
+    command = PauseJob(key, job.name, *seen, job.pause_note, (), plan, *pause.own)
+    return replace(command, cause=pause.cause, ends_restore=True)

@@ -63,6 +63,7 @@ class _Existing(NamedTuple):
 
 
 _Made = Run | _Existing | RequestError
+_CHECKED = RequestError("OK", "")  # the answer to a restored timer that passes `validate_only`
 
 
 class TriggerRouter(Protocol):
@@ -263,7 +264,10 @@ class Triggers(ServiceBase):
         """
         made: list[_Made | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
-        if any(each.params or each.args or each.env or each.only or each.key for each in triggers):
+        if any(
+            each.params or each.args or each.env or each.only or each.key or _is_restored(each)
+            for each in triggers
+        ):
             # The input is validated against the job's definition, so the state must be current.
             await self._fresh(False, context)
         time_slice = TimeSlice(self._replica.clock)
@@ -273,6 +277,9 @@ class Triggers(ServiceBase):
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
                 open_[at] = self._command_of(trigger, request_id, fields[at], context, jobs)
+                if open_[at].is_restored and _restored(trigger).validate_only:
+                    used = keyed.cannot_restore(self._replica.state, open_.pop(at))
+                    made[at] = status.of_rejected(used) if used else _CHECKED
             except RequestError as refusal:
                 made[at] = refusal
             if time_slice.expired():
@@ -356,6 +363,9 @@ class Triggers(ServiceBase):
             old = keyed.replaceable(self._replica.state, command)
             if old is not None and self._is_hidden(old.name, context):
                 self._require_schema(schemas.EARLIER_RUNS)  # Older rules would replace that run.
+        if _is_restored(trigger):
+            self._require_schema(schemas.MARKS_KEYS)
+            command = replace(command, is_restored=True, if_unknown=_restored(trigger).if_unknown)
         job = jobs[name] if name in jobs else jobs.setdefault(name, self._replica.state.job(name))
         if (
             job
@@ -457,7 +467,8 @@ class Triggers(ServiceBase):
         for one in made:
             result = results.add()
             if isinstance(one, RequestError):
-                result.status.MergeFrom(status.to_status(one))
+                if one is not _CHECKED:
+                    result.status.MergeFrom(status.to_status(one))
                 continue
             if isinstance(one, _Existing) and (one.repeated or one.kept):
                 result.run.MergeFrom(self._shown(one))
@@ -490,6 +501,15 @@ def _input_of(trigger: Trigger, field: str, faults: Violations) -> tuple[object,
     elif trigger.keep_existing:
         faults.add(f"{field}keep_existing", "needs a key")
     return body
+
+
+def _is_restored(trigger: Trigger) -> bool:
+    return isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger) and trigger.HasField("restored")
+
+
+def _restored(trigger: Trigger) -> job_pb2.TriggerJobsRequest.RestoredTimer:
+    assert isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger), "only batches restore timers"
+    return trigger.restored
 
 
 def _own_run(command: commands.TriggerJob) -> str:

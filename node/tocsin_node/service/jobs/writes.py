@@ -362,7 +362,7 @@ class JobWrites(ServiceBase):
             # A deploy's note announces a deletion, which a person's pause prevents.
             kept = note or ("" if before in _pauses.DEPLOYS else job.pause_note)
             takes_over = recorded not in (None, before)
-            adds_hold = request.hold and not pause.hold_index
+            adds_hold = pause.own is not None or (request.hold and not pause.hold_index)
             stored = job.pause_note, pause.until_ms, silence.is_silent(state, name)
             if (kept, until_ms, request.silent) == stored and not (adds_hold or takes_over):
                 return Known(job)
@@ -380,7 +380,9 @@ class JobWrites(ServiceBase):
     ) -> job_pb2.ResumeJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
-        options = ("skip",) if request.skip else ()
+        options = ("skip",) * request.skip + ("end_restore",) * request.end_restore
+        if len(options) > 1:
+            faults.add("end_restore", "cannot be used with skip")
         key = self._key(context, "ResumeJob", request.request_id, faults, name, *options)
         faults.refuse_if_any()
         warnings: list[str] = []
@@ -390,6 +392,8 @@ class JobWrites(ServiceBase):
             job = require_job(self._replica.state, name)
             if repeated or not job.paused:
                 return Known(job)
+            if request.end_restore:
+                return _restored.own_pause(self._replica.state, key, job) or Known(job)
             if not request.skip:
                 warnings[:] = _paused_edits.resume_warnings(self._replica.state, job)
             calendars = self._replica.state.calendars_of(job.spec)
@@ -402,13 +406,19 @@ class JobWrites(ServiceBase):
                 key, name, job.uid, job.version, job.mark_time_ms, decisions, plan
             )
 
+        dropped = []
         if request.skip:
             await self._fresh(False, context)
             # Cancel runs only for a new request. A repeated or expired one must cancel nothing.
             if checks.known_request(self._replica.state, key, {}, name) is None:
-                await _pauses.drop_held(self._replica, name, key, timeout=context.timeout_s())
+                dropped = await _pauses.drop_held(
+                    self._replica, name, key, timeout=context.timeout_s()
+                )
         job = await self._change(decide, context, name=name)
         response = job_pb2.ResumeJobResponse(job=self._shown(job, name))
+        if request.skip:
+            response.job.skipped_run_count = len(dropped)
+            response.job.skipped_timer_count = sum(run.origin.is_deferred for run in dropped)
         response.job.warnings.extend(warnings)
         return response
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -12,7 +12,10 @@ from tocsin import _convert
 from tocsin._convert.params import CallPayload
 from tocsin.calendar import Calendar
 from tocsin.types import Job, Trigger
-from tocsin_node.core.model import Cause, Run, RunState, namespace_of
+from tocsin.workers import shell_payload
+from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+from tocsin_node.core.model import Cause, JobSpec, Origin, Run, RunState, namespace_of
+from tocsin_node.core.rules import params
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 from tocsin_node.recovery.backups import BackupError
@@ -32,12 +35,24 @@ class SavedJob:
     Attributes:
         timers: the triggers of its runs for a later time, by the runs' names.
         other_runs: the names of its other unfinished runs.
+        overrides: the timers' runs that have their own payload, each with its definition.
     """
 
     job: Job
     anchor_time: datetime
     timers: Mapping[str, Trigger]
     other_runs: Sequence[str]
+    overrides: Mapping[str, tuple[Run, JobSpec]]
+
+    def timer_for(self, name: str, job: Job) -> Trigger:
+        """A timer with the input that its trigger gave, and otherwise the payload of `job`."""
+        if name not in self.overrides:
+            return self.timers[name]
+        (run, old), new = self.overrides[name], JobSpec(job.handler, job.payload)
+        is_command = old.handler == new.handler == shell_payload.HANDLER
+        if is_command and (env := _added_variables(old.payload, run.payload or b"")) is not None:
+            return replace(self.timers[name], payload=None, env=env)
+        return _trigger(run.job, params.with_current_args(run, old, new))
 
 
 @dataclass(frozen=True)
@@ -90,23 +105,35 @@ def of_state(state: State, namespace: str, cluster_id: str) -> SavedNamespace:
 def _job(state: State, name: str) -> SavedJob:
     names = sorted((*state.pending.get(name, ()), *state.active.get(name, ())))
     timers = {
-        run.name: _trigger(run)
+        run.name: _trigger(name, run.origin)
         for run in map(state.runs.__getitem__, names)
         if run.cause is Cause.TRIGGER and run.state is RunState.PENDING
         if run.due_time_ms > state.time_ms and not run.origin.is_superseded
     }
     stored, others = state.jobs[name], [each for each in names if each not in timers]
     job = _convert.from_job(messages.job(state, stored))
-    return SavedJob(job, _instant(stored.anchor_time_ms), timers, others)
+    runs = (run for run in map(state.runs.__getitem__, timers) if run.payload is not None)
+    overrides = {run.name: (run, state.spec_of(run)) for run in runs}
+    return SavedJob(job, _instant(stored.anchor_time_ms), timers, others, overrides)
 
 
-def _trigger(run: Run) -> Trigger:
-    origin, payload = run.origin, None
+def _added_variables(base: bytes, payload: bytes) -> dict[str, str] | None:
+    """The variables that a trigger added to a command; None if it changed anything else."""
+    try:
+        before, own = map(ShellPayload.from_json_bytes, (base, payload))
+    except ShellPayloadError:
+        return None
+    added = {name: value for name, value in own.env.items() if before.env.get(name) != value}
+    return added if replace(before, env={**before.env, **added}) == own else None
+
+
+def _trigger(job: str, origin: Origin) -> Trigger:
+    payload = None
     if origin.payload is not None:
         payload = CallPayload(origin.payload)
         payload.default_args = origin.default_args
     return Trigger(
-        run.job,
+        job,
         payload,
         params=json.loads(origin.params) if origin.params else None,
         at=_instant(origin.due_time_ms),
