@@ -34,6 +34,10 @@ async def refused_ms(user, queue, name, **hello):
     return retry.retry_delay.ToMilliseconds()
 
 
+def falls_behind(monkeypatch, behind_ms=1_000):
+    monkeypatch.setattr(SharedSlice, "full_for_ms", lambda _: behind_ms)
+
+
 async def idle_workers(user, count):
     return [await user.work("idle", instance_id=f"idle-{n}") for n in range(count)]
 
@@ -115,6 +119,7 @@ async def test_only_an_idle_worker_yields_to_a_queue_with_runs(busy, monkeypatch
 
     assert (await blue.lease()).run.startswith("blue/job/")
     assert await end_of(idle.stream) == "OVERLOADED"
+    falls_behind(monkeypatch)
     await refused_ms(busy.root, "green", "green")
     assert await red.report(seq=1, items=[{"lease": red_lease, "result": b""}]) == APPLIED
 
@@ -156,7 +161,7 @@ async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(
     sessions = busy.server.group.dispatcher.sessions
 
     def shed(behind_ms):
-        monkeypatch.setattr(SharedSlice, "full_for_ms", lambda _: behind_ms)
+        falls_behind(monkeypatch, behind_ms)
         busy.server.admission.shed()
 
     shed(1_000)  # too few sessions to be the cause
@@ -169,3 +174,65 @@ async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(
     assert len(sessions) == 2
     assert await end_of(idle.stream) == "OVERLOADED"
     assert await red.report(seq=1, items=[{"lease": lease, "result": b""}]) == APPLIED
+
+
+async def full_workers(cluster, count, *, spare_runs):
+    """Identical workers of queue red, whose slots are all in use, and some more runs."""
+    user, state = cluster.root, cluster.server.group.replica.state
+    await user.create("red/job", overlap_policy="OVERLAP_POLICY_ALLOW")
+    for _ in range(10 * count + spare_runs):
+        await user.trigger("red/job")
+    sessions = [await user.work("red", instance_id=f"full-{n}") for n in range(count)]
+    await until(lambda: len(state.leases) == 10 * count)
+    return sessions
+
+
+async def test_an_older_worker_is_admitted_for_runs_that_the_others_cannot_take(busy, monkeypatch):
+    _held = await full_workers(busy, 2, spare_runs=1)
+    await refused_ms(busy.root, "red", "other-handler", handlers=["other"])
+    falls_behind(monkeypatch)
+    await refused_ms(busy.root, "red", "third")
+    falls_behind(monkeypatch, 0)
+
+    third = await busy.root.work("red", instance_id="third")
+
+    assert (await third.lease()).run.startswith("red/job/")
+    await refused_ms(busy.root, "red", "fourth")
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_full_workers_are_no_reason_to_admit_one_without_runs_to_start(busy, is_paused):
+    _held = await full_workers(busy, 2, spare_runs=int(is_paused))
+    if is_paused:
+        await busy.admin.pause_queue("red")
+
+    await refused_ms(busy.root, "red", "third")
+
+
+async def test_a_refused_host_counts_for_each_host_and_is_admitted_for_its_child(busy):
+    state = busy.server.group.replica.state
+    fan_out = {"features": ["fan-out"]}
+    first = await busy.root.work("red", instance_id="h1", host="h1", **fan_out)
+    _held = await idle_workers(busy.root, 1)
+    await refused_ms(busy.root, "red", "h2", host="h2", **fan_out)
+    await busy.root.create("red/job", each_host={})
+
+    parent = await busy.root.trigger("red/job")
+
+    lease = await first.lease()
+    assert await first.report(seq=1, items=[{"lease": lease, "result": b""}]) == APPLIED
+    assert state.runs[parent].end_time_ms is None
+    second = await busy.root.work("red", instance_id="h2", host="h2", **fan_out)
+    assert (await second.lease()).run == f"{parent}@h2"
+
+
+async def test_a_worker_for_a_short_start_deadline_passes_a_crowd(busy, monkeypatch):
+    monkeypatch.setattr(admission, "OPENING_MAX", 0)
+    await busy.root.create("red/job", start_deadline={"seconds": 30})
+    await busy.root.create("blue/job", start_deadline={"seconds": 3_600})
+
+    await refused_ms(busy.root, "blue", "blue", reads_pace=True)
+    assert (await busy.root.work("red", reads_pace=True)).welcome.term
+
+    await busy.admin.delete_job("red/job")
+    await refused_ms(busy.root, "red", "late", handlers=["other"], reads_pace=True)

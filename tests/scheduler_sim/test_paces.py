@@ -230,6 +230,25 @@ def test_a_worker_with_an_imminent_run_returns_before_other_idle_ones():
     run(script, interval_s=1)
 
 
+@pytest.mark.parametrize("silent", [False, True])
+def test_a_worker_returns_in_time_for_a_start_deadline(silent):
+    def script(sim):
+        create(sim, "tick", "red", schedules=[Cron("*/3 * * * * *")])
+        create(sim, start_deadline=timedelta(seconds=15))
+        for index in range(6):
+            WorkerProcess(sim, ("red",), slots=4, host=f"h{index}")
+        (worker,) = fleet(sim, 1)
+        sim.run_for(30)
+        fail_over(sim, silent=silent)
+        name = call(sim, sim.client.trigger("default/a")).name
+        assert sim.run_until(lambda: sim.history.state.runs[name].last_token, 20)
+        assert sim.history.state.runs[name].template.start_deadline_ms == 15_000
+        assert sim.run_until(lambda: any(each.run == name for each in sim.history.starts))
+        assert [each.worker for each in sim.history.starts if each.run == name] == [worker]
+
+    run(script, interval_s=1, return_s=10)
+
+
 @pytest.mark.parametrize("election", [False, True])
 def test_a_worker_is_missing_only_after_its_time_to_return(election, monkeypatch):
     def observe(sim, worker):

@@ -233,7 +233,7 @@ def derived(state):
         "alerts": (state.alerts.raised, +Counter(state.alerts.raised_by_namespace)),
         "waiting": sorted(state.waiting),
         "failed": {job: list(names) for job, names in state.failed.items()},
-        "links": (state.links.queue_jobs, state.links.pairs),
+        "links": (state.links.queue_jobs, state.links.pairs, state.links.deadline_queues),
         **{
             name: getattr(state, name)
             for name in (

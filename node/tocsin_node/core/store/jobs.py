@@ -80,6 +80,8 @@ def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
             use_calendars(state, template, +1)
         if has_links(template) or template.fan_out is not None:
             _index_after(state, None, job)
+        elif template.start_deadline_ms is not None and not job.deleted:
+            state.links.count_kinds(template, +1)
         if job.watch is not None:
             state.alerts.index(job)
 
@@ -119,7 +121,7 @@ def drop_job(state: State, name: str) -> None:
 def _index_after(state: State, before: Job | None, job: Job | None) -> None:
     if before is not None and not before.deleted:
         state.links.count_pairs(before, -1)
-        state.links.count_each_host(before.template, -1)
+        state.links.count_kinds(before.template, -1)
     if before is not None:
         for after in before.template.after:
             _discard(state.dependants, after.job, before.name)
@@ -131,7 +133,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
             _discard(state.subscriptions, watched, before.name)
     if job is not None and not job.deleted:
         state.links.count_pairs(job, +1)
-        state.links.count_each_host(job.template, +1)
+        state.links.count_kinds(job.template, +1)
         for after in job.template.after:
             state.dependants.setdefault(after.job, {})[job.name] = None
         for need in job.template.needs:

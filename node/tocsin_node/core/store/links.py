@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from tocsin_node.core.model import Job, JobSpec, namespace_of
 
+SHORT_DEADLINE_MS = 210_000  # a longer start deadline outlasts any worker's return after a failover
 _queue_of = attrgetter("template.queue")
 
 
@@ -18,7 +19,7 @@ class Links:
     is loaded.
     """
 
-    __slots__ = ("each_host_queues", "pairs", "queue_jobs")
+    __slots__ = ("deadline_queues", "each_host_queues", "pairs", "queue_jobs")
 
     def __init__(self) -> None:
         # By queue, the number of jobs in each namespace. Deleted jobs count while their record is
@@ -28,6 +29,7 @@ class Links:
         # namespace, then the namespace of the job that it refers to.
         self.pairs = Counter[tuple[str, str]]()
         self.each_host_queues = Counter[str]()  # the number of `each_host` jobs on each queue
+        self.deadline_queues = Counter[str]()  # the same for jobs with a short start deadline
 
     def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:
         """Counts the queues of new jobs. `namespace` is their common namespace, or None."""
@@ -50,11 +52,11 @@ class Links:
             if not users:
                 del self.queue_jobs[queue]
 
-    def count_each_host(self, spec: JobSpec, count: int) -> None:
+    def count_kinds(self, spec: JobSpec, count: int) -> None:
         if spec.is_each_host:
-            self.each_host_queues[spec.queue] += count
-            if not self.each_host_queues[spec.queue]:
-                del self.each_host_queues[spec.queue]
+            _add(self.each_host_queues, spec.queue, count)
+        if spec.start_deadline_ms is not None and spec.start_deadline_ms <= SHORT_DEADLINE_MS:
+            _add(self.deadline_queues, spec.queue, count)
 
     def count_pairs(self, job: Job, count: int) -> None:
         for other in foreign_jobs(job.name, job.template):
@@ -62,6 +64,12 @@ class Links:
             self.pairs[pair] += count
             if not self.pairs[pair]:
                 del self.pairs[pair]
+
+
+def _add(counts: Counter[str], queue: str, count: int) -> None:
+    counts[queue] += count
+    if not counts[queue]:
+        del counts[queue]
 
 
 def foreign_jobs(name: str, spec: JobSpec) -> Iterator[str]:

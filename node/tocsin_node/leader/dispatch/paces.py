@@ -3,6 +3,9 @@
 Sessions are ranked by how soon they are likely to be needed. The more sessions rank as high as one,
 the longer its interval, so each rank sends about `HEARTBEATS_PER_S` until it reaches the slowest
 pace. After a failover the ranks return in order, at a rate that leaves the new leader time to work.
+
+A new leader cannot reach a worker that waits for its turn, and a trigger can come at any time. So a
+worker that serves a job with a short start deadline is given an early turn in advance.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ RETURNS_PER_S = 50  # or more, to fit `RETURN_MS_MAX`; each costs the nodes up t
 RETURN_MS_MAX = 120_000
 FREQUENT_MS = 15_000  # two assignments within this time make a worker's runs frequent
 NEAR_MS = 210_000  # how far "recent" and "imminent" reach; longer than a scan, interval and return
+DEADLINE_WORKERS = 10  # of one `Offer`, at most this many return early for a start deadline
 SCAN_MS = 5_000  # the shortest pause between two scans for imminent runs
 SCAN_MS_MAX = 30_000
 REST_FACTOR = 50  # the pause is this many times as long as the scan took
@@ -40,10 +44,12 @@ _uniform = random.uniform  # for jitter, which need not be unpredictable
 
 
 class Rank(enum.IntEnum):
-    FREQUENT = 0
-    NEEDED = 1  # had a run recently, or is the first worker of its `Offer` and has one imminent
-    FIRST = 2  # of the workers with its `Offer`
-    SPARE = 3
+    DEADLINE_NEAR = 0  # as the next, and its queues have imminent runs
+    DEADLINE = 1  # one of the first workers of its `Offer`, and serves a short start deadline
+    FREQUENT = 2
+    NEEDED = 3  # had a run recently, or is the first worker of its `Offer` and has one imminent
+    FIRST = 4  # of the workers with its `Offer`
+    SPARE = 5
 
 
 class Pace(NamedTuple):
@@ -95,7 +101,15 @@ class Paces(LeaderLoop):
         self._wake.set()
         return not self._imminent.isdisjoint(session.queues)
 
+    def serves_deadline(self, session: Session) -> bool:
+        """Whether a run could miss its start deadline if this worker had to wait for its turn."""
+        queues = self._replica.state.links.deadline_queues
+        is_urgent = any(queue in queues for queue in session.queues)
+        return is_urgent and self._sessions.is_first(session, among=DEADLINE_WORKERS)
+
     def _rank(self, session: Session, *, has_leases: bool) -> Rank:
+        if self.serves_deadline(session):
+            return Rank.DEADLINE_NEAR if self.has_imminent_runs(session) else Rank.DEADLINE
         now_ms, (before_ms, last_ms) = self._replica.clock.elapsed_ms(), session.assigned_ms
         if now_ms - before_ms < FREQUENT_MS:
             return Rank.FREQUENT

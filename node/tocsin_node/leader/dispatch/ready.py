@@ -215,6 +215,7 @@ class ReadyOrder:
         self._offers_by_feature: dict[str, set[Offer]] = {}
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
+        self._keys_by_queue: dict[str, set[Key]] = {}  # the keys of `_pool_by_key`
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
         # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
@@ -243,6 +244,17 @@ class ReadyOrder:
         for (queue, _, _), pool in list(self._pool_by_key.items()):
             has_runs = pool.unserved or any(level.queues for level in pool.levels.values())
             yield queue if has_runs else ""
+
+    def pools_with_runs(self, offer: Offer) -> Iterator[Pool]:
+        """Yields the pools from which an offer, added or not, could probably start a run now."""
+        for queue in offer.queues:
+            for key in self._keys_by_queue.get(queue, ()):
+                if key[1] in offer.handlers and offer.features.issuperset(key[2]):
+                    pool = self._pool_by_key[key]
+                    turns = (turn for level in pool.levels.values() for turn in level.turns)
+                    has_runs = pool.unserved or any(ready.tickets for _, ready in turns)
+                    if has_runs and self._room((QUEUE, queue)):
+                        yield pool
 
     # -- offers and pools --------------------------------------------------------------------------
 
@@ -283,6 +295,7 @@ class ReadyOrder:
             pool = self._pools.get(signature) or Pool(signature)
             self._pools[signature] = self._pool_by_key[key] = pool
             pool.keys.append(key)
+            self._keys_by_queue.setdefault(spec.queue, set()).add(key)
         return pool
 
     def regroup(self) -> Iterator[None]:
@@ -299,6 +312,9 @@ class ReadyOrder:
                 dissolved.append(self._pools.pop(pool.signature))
                 for member in pool.keys:
                     del self._pool_by_key[member]
+                    self._keys_by_queue[member[0]].remove(member)
+                    if not self._keys_by_queue[member[0]]:
+                        del self._keys_by_queue[member[0]]
             yield
         # pop the oldest pool first, so that namespaces keep their order of turns
         dissolved.reverse()

@@ -321,11 +321,20 @@ class Sessions:
         if session.offer is not None:
             self._fleets[session.offer].changed.add(session)
 
-    def is_first(self, session: Session) -> bool:
-        """Whether no older session has the same queues, handlers and features."""
+    def is_first(self, session: Session, *, among: int = 1) -> bool:
+        """Whether under `among` older sessions have the same queues, handlers and features."""
         offer = session.offer or self._offers.get(_offer_names(session))
         fleet = self._fleets.get(offer) if offer else None
-        return fleet is None or next(iter(fleet.ranks)) is session
+        if fleet is None or len(fleet.ranks) < among:
+            return True
+        return session in itertools.islice(fleet.ranks, among)
+
+    def adds_capacity(self, session: Session) -> bool:
+        """Whether a worker could take ready runs for which no connected one has a free slot."""
+        queues, handlers, own = _offer_names(session)
+        offer = Offer(queues, handlers, own | {features.host_feature(session.host)})
+        pools = self._ready.pools_with_runs(offer)
+        return any(not any(map(self.least_loaded, pool.offers)) for pool in pools)
 
     def expects_runs(self, session: Session, *, soon: bool = True) -> bool:
         """Whether a grant to the session is in flight, or the dispatcher will consider it."""

@@ -4,8 +4,9 @@ A worker that holds leases is always admitted. Others are refused at the limits 
 they take no pace, while the event loop is busy. Load is no reason to refuse a paced worker, whose
 retries would cost more than its session.
 
-A worker that is needed for imminent runs takes the place of an idle one, so no queue starves.
-Idle workers also give up their places if the leader can no longer keep up with their heartbeats.
+A worker that is needed for imminent runs takes the place of an idle one, so no queue starves. One
+that can take ready runs which the others cannot is admitted even if none is idle, unless the leader
+is falling behind. Idle workers then give up their places too.
 """
 
 from __future__ import annotations
@@ -111,10 +112,11 @@ class Admission:
     def _make_room(self, session: Session) -> bool:
         if len(self._unpaced) < UNPACED_MIN or self.busy() < BUSY_MAX:
             return True
-        if not self._is_needed(session):
+        adds_capacity = not self._is_behind() and self._dispatcher.sessions.adds_capacity(session)
+        if not (adds_capacity or self._is_needed(session)):
             return False
         if not (idle := self._some_idle()):
-            return False
+            return adds_capacity
         other = min(idle, key=lambda each: (self._is_needed(each), each.turn))
         self._send_away(other)
         return True
@@ -122,10 +124,13 @@ class Admission:
     def shed(self) -> None:
         """Ends a few idle sessions if frames keep queueing. Called many times a second."""
         excess = len(self._unpaced) - UNPACED_MIN
-        if excess > 0 and self._frames.full_for_ms() > BEHIND_MS_MAX:
+        if excess > 0 and self._is_behind():
             spare = [each for each in self._some_idle() if not self._is_needed(each)]
             for session in spare[: min(excess, SHED_AT_ONCE)]:
                 self._send_away(session)
+
+    def _is_behind(self) -> bool:
+        return self._frames.full_for_ms() > BEHIND_MS_MAX
 
     def _some_idle(self) -> list[Session]:
         some = random.sample(list(self._unpaced), min(CANDIDATES, len(self._unpaced)))
@@ -136,8 +141,9 @@ class Admission:
         self._unpaced.pop(session)(self._defer(session, RequestError("OVERLOADED", _BUSY)))
 
     def _is_needed(self, session: Session) -> bool:
-        dispatcher = self._dispatcher
-        return dispatcher.paces.has_imminent_runs(session) and dispatcher.sessions.is_first(session)
+        paces, sessions = self._dispatcher.paces, self._dispatcher.sessions
+        is_awaited = paces.has_imminent_runs(session) and sessions.is_first(session)
+        return is_awaited or paces.serves_deadline(session)
 
     def is_working(self, session: Session) -> bool:
         """Whether a worker holds a lease, or was recently given one."""

@@ -445,7 +445,12 @@ class SessionStream:
             caller.require(Role.WORKER, queue)
         session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         service.dispatcher.sessions.returns.expect_fleet(hello.fleet_return.seconds * 1_000)
-        self._place.enter_context(service.admission.admit(session, caller, self._end))
+        try:
+            self._place.enter_context(service.admission.admit(session, caller, self._end))
+        except RequestError:
+            if session.host:  # Otherwise an `each_host` run would succeed without this host.
+                await _hosts.join(service.replica, session, caller.name)
+            raise
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # The worker's leases date from before the cluster was restored, so all are void.
             log.warning(
