@@ -1,5 +1,7 @@
 """A cluster of the last release tries this one with its schema held, goes back, and finalizes."""
 
+import asyncio
+import contextlib
 import json
 import shutil
 
@@ -15,11 +17,17 @@ from tests.support.upgrades import (
     until_schema,
     write_until_compacted,
 )
-from tocsin import FailedPrecondition
+from tocsin import ApiError, FailedPrecondition, Job
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.security.provision import secure_in_place
 
 pytestmark = pytest.mark.parametrize("release", RELEASES[-1:], ids=str)
+# The release would store this job, and fail its runs.
+NEWER_JOB = Job(
+    name="newer",
+    handler="http",
+    payload=Job.json(url="https://example.com", poll_until=200, poll_url_header="Status"),
+)
 
 
 @pytest.fixture
@@ -48,24 +56,66 @@ async def assert_release_restores_backup(cluster, client, released):
     shutil.rmtree(folder)
 
 
+@contextlib.asynccontextmanager
+async def lost_and_restored(cluster, released, backup):
+    """Stops every node. After the block, the release starts from a backup."""
+    scratch = cluster.scratch
+    for node_id in scratch.node_ids:
+        scratch.kill(node_id)
+        shutil.rmtree(scratch.folder / "data" / node_id)
+    yield
+    restore = "-m", "tocsin", "restore", backup, "-c", scratch.config
+    await asyncio.to_thread(python, released, *restore)
+    for node_id in scratch.node_ids:
+        cluster.start_node(node_id, released=True)
+
+
+async def test_a_running_client_sends_nothing_newer_after_the_way_back(held, released, tmp_path):
+    async with held.client() as client:
+        client.timeout = 3 * PATIENCE_S
+        for node_id in held.scratch.node_ids:
+            held.start_node(node_id, released=False)
+        await client.apply_job("remind", handler="h")
+        await client.backup(tmp_path / "last-held")
+
+        async def is_final():
+            with contextlib.suppress(ApiError):  # until every node has connected
+                return await client.finalize_upgrade()
+
+        await held.until("the upgrade is final", is_final)
+        await client.apply_job(NEWER_JOB)
+        async with lost_and_restored(held, released, tmp_path / "last-held"):
+            retrying = asyncio.ensure_future(client.apply_job(NEWER_JOB))
+        assert (await refusal(retrying)).reason == "SCHEMA_TOO_OLD"
+        assert (await refusal(client.apply_jobs([NEWER_JOB]))).reason == "SCHEMA_TOO_OLD"
+        calls = (client.trigger("remind", key="k", delay="1d") for _ in range(10))
+        assert len({run.name for run in await asyncio.gather(*calls)}) == 1
+        assert [job.name async for job in client.list_jobs()] == ["default/remind"]
+
+
 async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, release, released):
     scratch, nodes = held.scratch, held.scratch.node_ids
     async with held.client() as client:
         client.timeout = PATIENCE_S
         load = Load(held, client)
         await load.start(released | {"TOCSIN_ENDPOINTS": str(scratch.config)})
+        await load.add_timers({"TOCSIN_ENDPOINTS": str(scratch.config)})
+        await client.apply_job("tomorrow", handler="record", overlap="allow")
+        tomorrow = []
 
         async def roll(*node_ids, old):
             for node_id in node_ids:
                 held.start_node(node_id, released=old)
                 await make_leader(held, client, node_id)
+                key = f"k{len(tomorrow)}"
+                tomorrow.append(await client.trigger("tomorrow", key=key, delay="1d"))
                 await load.progress()
 
         assert (await refusal(client.finalize_upgrade())).reason == "SCHEMA_TOO_OLD"
         await roll(*nodes, old=False)
         await assert_release_restores_backup(held, client, released)
         await write_until_compacted(held, client, nodes)
-        waiting = await refusal(client.trigger("large", key="k"))
+        waiting = await refusal(client.apply_job(NEWER_JOB))
         assert (waiting.reason, waiting.metadata["held_by"]) == ("SCHEMA_TOO_OLD", "n1,n2,n3")
         findings = json.loads(held.tocsin("doctor", "-o", "json").stdout)["findings"]
         (finding,) = [each for each in findings if each["subject"] == "log format"]
@@ -81,7 +131,11 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
         done = held.tocsin("cluster", "upgrade", "finalize", "--yes", "-o", "json")
         assert json.loads(done.stdout) == {"schema": SCHEMA}
         await until_schema(held, client, SCHEMA, nodes)
+        for run in tomorrow:
+            found = await client.get_run(run.name)
+            assert (found.state.name, found.due_time) == ("PENDING", run.due_time)
+            assert (await client.trigger("tomorrow", key=run.key)).name == run.name
         await load.audit()
-        await client.trigger("large", key="k")
+        await client.apply_job(NEWER_JOB)
         await assert_same_state(held, client)
         assert_release_refuses(held, release, "n1")

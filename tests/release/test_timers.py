@@ -5,14 +5,16 @@ from datetime import timedelta
 
 import pytest
 
+from tests.release.test_held_upgrade import lost_and_restored, refusal
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_4, until_shards_use
 from tests.support.upgrades import make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job, Trigger
+from tocsin_node.core.command import SCHEMA
 
 
 @pytest.mark.parametrize("release", [V0_4], ids=str)
-async def test_timers_are_refused_until_the_upgrade_and_then_batched(mixed, release):
+async def test_timers_are_refused_until_the_upgrade_and_then_batched(mixed, release, released):
     for node_id in mixed.scratch.node_ids:
         mixed.start_node(node_id, released=node_id == "n1")
     async with AsyncClient(str(mixed.scratch.config), timeout=PATIENCE_S) as client:
@@ -37,8 +39,19 @@ async def test_timers_are_refused_until_the_upgrade_and_then_batched(mixed, rele
                 assert caught.value.reason == "SCHEMA_TOO_OLD"
             await concurrently(5)
         assert len([run async for run in client.list_runs()]) == 10
+        await client.backup(backup := mixed.scratch.folder / "before")
 
         mixed.start_node("n1", released=False)
-        await until_shards_use(mixed, client, 8, [0])
+        await until_shards_use(mixed, client, SCHEMA, [0])
         assert (await client.trigger("a", key="k")).key == "k"
         assert len({run.revision for run in await concurrently(500)}) <= 10, "log entries"
+
+        client.timeout = 3 * PATIENCE_S
+        async with lost_and_restored(mixed, released, backup):
+            delayed = asyncio.ensure_future(concurrently(10))
+            keyed = asyncio.ensure_future(client.trigger("a", key="k"))
+            batch = asyncio.ensure_future(client.trigger_many([Trigger("a", delay="1h")]))
+        await delayed
+        assert {(await refusal(each)).reason for each in (keyed, batch)} == {"SCHEMA_TOO_OLD"}
+        await concurrently(10)
+        assert len([run async for run in client.list_runs()]) == 30
