@@ -5,8 +5,9 @@ from datetime import timedelta
 import pytest
 
 from tests.support.recovery_site import at, running
-from tocsin import After, At, Calendar, Job, Need, RetryPolicy, Trigger
+from tocsin import After, At, Calendar, Job, Need, Queue, RateLimit, RetryPolicy, Trigger
 from tocsin.errors import InvalidArgument
+from tocsin_node.planning import handled
 from tocsin_node.schedule import jitter_ms
 from tocsin_node.service.jobs import _handled
 
@@ -209,3 +210,122 @@ def test_after_safe_mode_no_advice_skips_work_or_restarts_the_job_at_fault(site)
     site("cluster resume --yes")
     (held,) = (each.stall for each in site.client.list_stalls() if each.stall.kind == "held")
     assert held.fix == "once the reason for the pause is gone, run tocsin job resume default/odd"
+
+
+STOPS = {
+    "hold": lambda client: client.pause_job("x/a", hold=True, until=at(4)),
+    "namespace": lambda client: client.pause_queue("x", kind="NAMESPACE", until=at(4)),
+    "queue": lambda client: client.pause_queue("q", until=at(6)),
+    "rate": lambda client: client.set_queue(Queue(name="q", rate_limit=RateLimit(1))),
+}
+
+
+@pytest.mark.parametrize("stop", STOPS)
+def test_work_that_was_stopped_runs_even_if_the_pause_has_ended(site, stop):
+    site.job("x/a", HOURLY, queue="q")
+    timer = site.client.trigger("x/a", at=at(2))
+    STOPS[stop](site.client)
+    site.restore(at(5, 30))
+    assert "do not skip x/a: " in site(f"{SKIP} --dry-run").stdout
+    done = site.json(SKIP)
+    assert (done["skipped"], list(done["notSkipped"])) == ([], ["x/a"])
+    assert site.client.get_run(timer.name).state == "PENDING"
+    assert "handled" not in [reason for *_, reason in ledger(site, "x/a")]
+
+
+@pytest.mark.parametrize("misfire", ["ALL", "LATEST"])
+@pytest.mark.parametrize("stop", ["hold", "namespace"])
+def test_a_stopped_after_job_gets_the_runs_of_handled_times(site, stop, misfire):
+    site.job("fetch", HOURLY, misfire_policy=misfire, overlap_policy="QUEUE_ALL")
+    site.job("clean", after=["fetch"])
+    site.job("x/a", after=["default/clean"])
+    site.job("x/then", after=["x/a"])
+    site.job("x/rescue", after=[After("default/clean", "FAILURE")])
+    STOPS[stop](site.client)
+    site.restore(at(5, 30))
+    assert "of stopped jobs that run after it" in site(f"{SKIP} --dry-run").stdout
+    site.client.skip_handled("default", at(3, 5))  # The command repeats this.
+    finish(site)
+    assert hours(site, "fetch") == hours(site, "clean") == [4, 5]
+    assert hours(site, "x/a") == hours(site, "x/then") == [1, 2, 3, 4, 5]
+    assert not site.ran("x/rescue")
+
+
+def test_a_time_that_cannot_be_passed_on_is_not_handled(site, monkeypatch):
+    monkeypatch.setattr(handled, "PASSED_ON_MAX", 1)
+    site.job("wide", HOURLY)
+    site.job("missed", HOURLY, misfire_policy="SKIP")
+    for name in "b", "c":
+        site.job(name, after=["wide", "missed"])
+        site.client.pause_job(name, hold=True)
+    site.restore(at(5, 30))
+    assert list(site.json(SKIP)["notSkipped"]) == ["default/missed", "default/wide"]
+    site.serve()
+    site.client.repair("missed", at(1))
+    site.advance(60)
+    assert hours(site, "wide") == hours(site, "missed") == [1, 2, 3, 4, 5]
+
+
+def test_a_skipped_after_run_shows_as_handled(site):
+    site.serve()
+    site.job("a", "45 0 * * *")
+    site.job("b", after=["a"], queue="unserved", keep_runs=1)
+    site.advance(at(0, 50))
+    site.restore(at(5, 30))
+    site(SKIP)
+    site.client.cancel_runs([site.client.trigger("b").name])  # This evicts the skipped run.
+    rows = site.client.job_grid("a", at(0), at(0, 59), period="hour").rows
+    assert [row.cells[0].state for row in rows] == ["succeeded", "handled"]
+    assert not site.client.repair("a", at(0), validate_only=True).run_count
+
+
+@pytest.mark.parametrize("backup", [at(0, 50), at(1, 10)])
+def test_a_time_whose_input_had_failed_stays_blocked(site, backup):
+    site.serve()
+    once = RetryPolicy(max_attempts=1)
+    site.job("ingest", "45 0 * * *", payload=Job.json(fail=True), retry_policy=once)
+    site.job("report", "0 1 * * *", needs=["ingest"])
+    site.job("below", "0 2 * * *", needs=["report"])
+    site.job("invoice", "0 5 * * *", needs=["below"])
+    site.advance(backup)
+    site.restore(at(5, 30))
+    plan = site(f"{SKIP} --dry-run").stdout
+    assert "do not skip default/report: it waits for default/ingest" in plan
+    site(SKIP)
+    site.advance(60)
+    assert [ctx.job for ctx, _ in site.calls] == ["default/ingest"]
+    site.job("ingest", "45 0 * * *")
+    site.client.repair("ingest", at(0))
+    site.advance(60)
+    assert [hours(site, job) for job in ("report", "below", "invoice")] == [[1], [2], [5]]
+
+
+def test_an_old_failure_blocks_no_later_time(site):
+    site.serve()
+    once = RetryPolicy(max_attempts=1)
+    site.job("a", "40 * * * *", payload=Job.json(fail=True), retry_policy=once)
+    site.advance(at(1, 1))
+    site.job("a", "40 * * * *")
+    site.job("b", "50 * * * *", needs=["a"], misfire_policy="ALL")
+    site.restore(at(5, 30))
+    site(SKIP)
+    assert ledger(site, "b")[0] == (1, 2, "handled")
+
+
+def test_a_time_before_the_backup_skips_nothing(site):
+    site.job("a", HOURLY)
+    site.advance(at(4, 10))
+    site.restore(at(5, 30))
+    done = site.json(SKIP)
+    assert not done["skipped"]
+    assert "2027-03-01T04:" in done["notSkipped"]["default/a"]
+    site.serve()
+    site.advance(60)
+    assert hours(site, "a") == [1, 2, 3, 4, 5]
+
+
+def test_the_plan_counts_the_timers_and_runs_that_it_cancels(site):
+    site.job("a")
+    site.client.trigger_many(["a", *[Trigger("a", at=at(2))] * 2])
+    site.restore(at(5, 30))
+    assert "skip default/a: 3 runs (2 timers)" in site(f"{SKIP} --dry-run").stdout

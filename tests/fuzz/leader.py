@@ -8,6 +8,7 @@ from tests.fuzz.shard import FIRST_TZDATA, NAMESPACES, Shard
 from tests.release.mixed_history import MINUTE_MS, NO_REQUEST, QUEUES, seen
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
+from tocsin_node.core.compat import for_schema
 from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.rules import checks, hosts, jobs
 from tocsin_node.leader.backfills import Backfills
@@ -139,7 +140,9 @@ def random_byte_limits(rng):
 
 
 def elect(s):
-    s.apply(c.BeginTerm(s.state.term + 1, "n1", random_limits(s.rng), "wall", FIRST_TZDATA))
+    limits, outage_ms = random_limits(s.rng), s.state.index % 3 * MINUTE_MS
+    begin = c.BeginTerm(s.state.term + 1, "n1", limits, "wall", FIRST_TZDATA, s.now_ms - outage_ms)
+    s.apply(for_schema(begin, s.state.schema))
     s.apply(c.SetByteLimits(random_byte_limits(s.rng)), c.ClockBase("majority"))
 
 

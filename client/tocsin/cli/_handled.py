@@ -38,7 +38,7 @@ def skip(client: Client, until: datetime | None, *, dry_run: bool) -> list[Handl
     return [
         job
         for name in namespaces
-        for job in client.skip_handled(name, until, validate_only=dry_run)
+        for job in client.skip_handled(name, until, validate_only=dry_run, with_left=dry_run)
     ]
 
 
@@ -56,23 +56,35 @@ def remaining(runs: Iterator[Run], skipped: Sequence[HandledJob]) -> Iterator[Ru
             yield run
 
 
-def steps(skipped: Sequence[HandledJob], until: datetime) -> Iterator[str]:
+def steps(
+    skipped: Sequence[HandledJob], left: Sequence[HandledJob], until: datetime
+) -> Iterator[str]:
     yield f"skip what was due until {shown_instant(until)}, without dependants: {total(skipped)}"
     for each in skipped[:JOBS_SHOWN]:
         ends = sorted(filter(None, {each.from_time, each.to_time}))
         span = f" ({' to '.join(map(shown_instant, ends))})" if ends else ""
         yield f"skip {each.job}: {total([each])}{span}"
+        if count := each.after_run_count:
+            yield f"  queue {counted(count, 'run')} of stopped jobs that run after it"
     if len(skipped) > JOBS_SHOWN:
         yield f"skip work of {len(skipped) - JOBS_SHOWN:,} more jobs; -o json lists them"
+    names = {each.job for each in skipped}
+    for each in left[:JOBS_SHOWN]:
+        yield f"do not skip {'the rest of ' * (each.job in names)}{each.job}: {each.left_reason}"
+    if len(left) > JOBS_SHOWN:
+        yield f"do not skip work of {len(left) - JOBS_SHOWN:,} more jobs; -o json lists them"
 
 
 def total(skipped: Sequence[HandledJob]) -> str:
-    counts = {
-        "run": sum(each.run_count for each in skipped),
-        "scheduled time": sum(each.time_count for each in skipped),
-    }
-    parts = (f"{count:,} {noun}{'s' * (count != 1)}" for noun, count in counts.items() if count)
+    runs, timers = sum(one.run_count for one in skipped), sum(one.timer_count for one in skipped)
+    times = sum(one.time_count for one in skipped)
+    cancelled = counted(runs, "run") + f" ({counted(timers, 'timer')})" * bool(timers)
+    parts = [cancelled] * bool(runs) + [counted(times, "scheduled time")] * bool(times)
     return ", ".join(parts) or "nothing"
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def missed_warnings(client: Client) -> Iterator[str]:

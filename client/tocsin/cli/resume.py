@@ -73,7 +73,8 @@ def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None,
     safe.
 
     With --skip-until, scheduled times are recorded as skipped and waiting runs are cancelled. They
-    start no `after` job, and they meet `needs`.
+    meet `needs`, and start only the `after` jobs that were stopped. Work that a pause or an unmet
+    input may have stopped is not skipped, and the plan lists it.
 
     \b
     Examples:
@@ -85,14 +86,16 @@ def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None,
         paused = client.list_queues(QueueKind.QUEUE, "paused=true")
         queues = [each for each in paused if each.paused_by is PauseCause.RESTORE]
         until = skip_until if queues else None
-        skipped = _handled.skip(client, until, dry_run=True) if until else []
+        found = _handled.skip(client, until, dry_run=True) if until else []
+        skipped = [each for each in found if not each.left_reason]
+        left = [each for each in found if each.left_reason]
         waiting, complete = _waiting(client, queues, skipped) if queues else ([], True)
         is_text = settings.output not in ("json", "yaml")
         _add_dependants(client, waiting[:JOBS_SHOWN] if is_text else waiting)
         steps = list(_steps(queues, waiting, complete=complete, skips=bool(skipped)))
         warnings = list(_warnings(queues, waiting, until))
         if until:
-            steps[:0] = _handled.steps(skipped, until)
+            steps[:0] = _handled.steps(skipped, left, until)
         elif queues:
             warnings += _handled.missed_warnings(client)
         elif skip_until:
@@ -116,6 +119,7 @@ def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None,
             "jobs": list(map(_json, waiting)),
             "complete": complete,
             **({"skipped": list(map(as_json, skipped))} if skip_until else {}),
+            **({"notSkipped": {one.job: one.left_reason for one in left}} if skip_until else {}),
         },
         name=" ".join(each.name for each in queues),
         text=lambda: click.echo(text),
@@ -238,8 +242,8 @@ def _warnings(
         kept := [one.job for one in waiting if any(p.first <= until for p in one.periods)]
     ):
         yield (
-            f"some earlier times of {', '.join(kept[:JOBS_SHOWN])} still run: they were paused, "
-            "were not yet due, are part of a backfill or retry, or share a run with later times"
+            f"some earlier times of {', '.join(kept[:JOBS_SHOWN])} still run, or wait for their "
+            "inputs"
         )
     if idle := [each.name for each in queues if each.waiting_run_count and not each.worker_count]:
         yield f"no worker takes runs from {', '.join(idle)}; see tocsin token list --suspended"

@@ -117,7 +117,12 @@ class RecoveryCalls(ServiceCalls):
         return results
 
     async def skip_handled(
-        self, namespace: str, until: datetime | None, *, validate_only: bool = False
+        self,
+        namespace: str,
+        until: datetime | None,
+        *,
+        validate_only: bool = False,
+        with_left: bool = False,
     ) -> list[HandledJob]:
         """After `tocsin restore --paused`, skips a namespace's work that was due until a time.
 
@@ -126,6 +131,7 @@ class RecoveryCalls(ServiceCalls):
 
         Args:
             until: With `validate_only`, None means the time of the restore.
+            with_left: Also list the jobs that keep some of that work, each with a `left_reason`.
 
         Raises:
             InvalidArgument: `until` is after the restore.
@@ -142,4 +148,8 @@ class RecoveryCalls(ServiceCalls):
             request_id=new_request_id(),
         )
         pages = self._pages(lambda s: s.jobs.SkipHandled, request)
-        return [_convert.read(HandledJob, each) async for page in pages for each in page.jobs]
+        return [
+            _convert.read(HandledJob, each)
+            async for page in pages
+            for each in (*page.jobs, *(page.left_jobs if with_left else ()))
+        ]

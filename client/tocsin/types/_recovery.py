@@ -21,6 +21,10 @@ class HandledJob:
         shortened_run: A run that also covers later times, and keeps only those.
         remaining_from_time: The first time that it keeps.
         remaining_count: How many it keeps.
+        timer_count: How many of the cancelled runs are timers.
+        after_run_count: The runs that are created for stopped jobs that run `after` this one.
+        left_reason: Why some of its work from before that time still runs, or stays blocked or
+            missed. Set only with `with_left`, in an item of its own.
     """
 
     job: str
@@ -33,3 +37,6 @@ class HandledJob:
     shortened_run: str = ""
     remaining_from_time: datetime | None = None
     remaining_count: int = 0
+    timer_count: int = 0
+    after_run_count: int = 0
+    left_reason: str = ""

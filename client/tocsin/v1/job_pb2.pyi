@@ -4530,21 +4530,29 @@ class SkipHandledResponse(_message.Message):
 
     JOBS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    LEFT_JOBS_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
     """Send as `page_token` to continue. Empty on the last page."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandledJob]:
         """The jobs with such work. Unless `validate_only` is set, a job can be listed in several parts."""
 
+    @_builtins.property
+    def left_jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandledJob]:
+        """The jobs that keep some of their work from before `until_time`, each with only `job` and
+        `left_reason`. Empty before 0.6.0.
+        """
+
     def __init__(
         self,
         *,
         jobs: _abc.Iterable[Global___HandledJob] | None = ...,
         next_page_token: _builtins.str = ...,
+        left_jobs: _abc.Iterable[Global___HandledJob] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "next_page_token", b"next_page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "left_jobs", b"left_jobs", "next_page_token", b"next_page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4566,6 +4574,9 @@ class HandledJob(_message.Message):
     SHORTENED_RUN_FIELD_NUMBER: _builtins.int
     REMAINING_FROM_TIME_FIELD_NUMBER: _builtins.int
     REMAINING_COUNT_FIELD_NUMBER: _builtins.int
+    TIMER_COUNT_FIELD_NUMBER: _builtins.int
+    AFTER_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    LEFT_REASON_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     time_count: _builtins.int
@@ -4578,6 +4589,12 @@ class HandledJob(_message.Message):
     """A run that also covers later times, and keeps only those. Empty if there is none."""
     remaining_count: _builtins.int
     """How many it keeps."""
+    timer_count: _builtins.int
+    """How many of the cancelled runs are timers."""
+    after_run_count: _builtins.int
+    """The number of runs that are created for stopped jobs that run `after` this one."""
+    left_reason: _builtins.str
+    """In `left_jobs`: why work still runs, or stays blocked or missed. It is meant for people."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The first of them."""
@@ -4607,10 +4624,13 @@ class HandledJob(_message.Message):
         shortened_run: _builtins.str = ...,
         remaining_from_time: _timestamp_pb2.Timestamp | None = ...,
         remaining_count: _builtins.int = ...,
+        timer_count: _builtins.int = ...,
+        after_run_count: _builtins.int = ...,
+        left_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "remaining_from_time", b"remaining_from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "job", b"job", "missed_count", b"missed_count", "remaining_count", b"remaining_count", "remaining_from_time", b"remaining_from_time", "run_count", b"run_count", "runs", b"runs", "shortened_run", b"shortened_run", "time_count", b"time_count", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_run_count", b"after_run_count", "from_time", b"from_time", "job", b"job", "left_reason", b"left_reason", "missed_count", b"missed_count", "remaining_count", b"remaining_count", "remaining_from_time", b"remaining_from_time", "run_count", b"run_count", "runs", b"runs", "shortened_run", b"shortened_run", "time_count", b"time_count", "timer_count", b"timer_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

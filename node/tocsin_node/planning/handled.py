@@ -1,40 +1,56 @@
 """Finds the work that a lost cluster can have handled, given the instant until which it worked.
 
-Work that was not due by then, was paused, or needed an input that was not due, is left to run.
-core/rules/handled.py applies the commands.
+Work is handled only if the backup shows that nothing would have stopped it. In any doubt it is left
+to run, or to wait for its inputs. core/rules/handled.py applies the commands.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import Behind, Plan, RequestKey, SkipHandled
 from tocsin_node.core.model import (
+    DAY_MS,
     SCHEDULED_CAUSES,
     Job,
+    Need,
     Outcome,
+    Overlap,
     PauseCause,
+    Period,
     Range,
     Run,
+    RunState,
     ScopeKind,
+    changed,
     namespace_of,
+    utc_name,
+    utc_text,
 )
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules import dependants, holds, restores
 from tocsin_node.core.rules.handled import is_waiting
 from tocsin_node.core.rules.runs import DEADLINE
 from tocsin_node.core.store.ledger import HANDLED
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import pause_causes, planner, windows
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
+from tocsin_node.planning.needs import Judge, Question, Why
 from tocsin_node.schedule import Timetable
 
 STEP = 20  # runs or ledger ranges in one command
+PASSED_ON_MAX = 200  # `after` runs that are followed from one run; beyond that, it runs again
+_NEVER = 2**63
+_ALL_MS = 40 * DAY_MS  # longer than any offset of a need
+_STOPPED_BELOW = "{} runs after it, and was stopped"
+_PENDING = (Why.UNFINISHED, Why.NOT_DUE)
 _BY_POLICY = ("misfire", "overlap", DEADLINE)
 _RAN = (Outcome.RUN, Outcome.COALESCED)
+_Start = tuple[str, str, Period | None]  # as in `SkipHandled.starts`
 _Spans = dict[Range, list[tuple[int, int]]]  # the handled intervals of each range, ends inclusive
 
 
@@ -44,49 +60,140 @@ class Step(NamedTuple):
     command: SkipHandled
     times: Sequence[Range | Behind]
     dropped_count: int = 0
+    timer_count: int = 0  # among the runs that it cancels
 
 
 class Handled:
-    """Plans against the live state. Its generators yield None where the caller may pause."""
+    """Plans against the live state. Its generators yield None where the caller may pause.
+
+    Attributes:
+        left: for each job that keeps work from before `until_ms`, one reason why.
+    """
 
     def __init__(self, state: State, until_ms: int) -> None:
-        self._state, self._until_ms = state, until_ms
+        self._state, self._until_ms, self._judge = state, until_ms, Judge(state)
         # A shard that was added after the restore does not know which decisions followed it.
         self._restore_index = (state.restored.index if state.restored else 0) or state.index
+        self._restore_ms = restores.time_ms(state)
         self._cuts: dict[str, int] = {}  # the last nominal time of each job that can be handled
-        self._open: dict[str, int | None] = {}  # the first nominal time of each that is not
+        self._stops: dict[str, str] = {}
+        self._unmet: dict[str, str] = {}  # the input that has lowered a job's cut
+        self.left: dict[str, str] = {}
 
     def steps(self, name: str) -> Iterator[Step | None]:
         """The steps for one job. The caller may apply each before it asks for the next."""
         state = self._state
         yield from self._find_cuts(name)
-        if (job := state.job(name)) is None or self._was_stopped(job):
+        below = yield from self._stopped_below(name)
+        if (job := state.job(name)) is None:
             return
-        cut_ms, own = self._cuts[name], state.run_indexes.get(name)
+        cut_ms, own, size = self._cuts[name], state.run_indexes.get(name), 1 if below else STEP
         # Children come last, because they follow what was decided for their parents.
         for index in filter(None, (own, own and own.children)):
             names = [*index.active, *index.pending]
-            for at in range(0, len(names), STEP):
-                yield self._of_runs(name, names[at : at + STEP], cut_ms)
-        ranges = state.ledger[name].ranges if state.job(name) else ()
-        dropped = [each for each in ranges if self._is_dropped(each) and each.from_ms <= cut_ms]
-        for at in range(0, len(dropped), STEP):
-            yield self._of_dropped(name, dropped[at : at + STEP], cut_ms)
-        yield from self._of_undecided(name, cut_ms)
+            for at in range(0, len(names), size):
+                yield self._of_runs(name, names[at : at + size], cut_ms, below)
+        dropped = self._dropped(name) if state.job(name) else []
+        # A time without a run has none to pass on to a stopped `after` job.
+        reason = self._stop(job) or (below and _STOPPED_BELOW.format(below))
+        times = (job.next_time_ms, *(each.from_ms for each in dropped))
+        if reason and any(time_ms <= self._until_ms for time_ms in times if time_ms):
+            self.left.setdefault(name, reason)
+        if not reason:
+            dropped = [each for each in dropped if each.from_ms <= cut_ms]
+            for at in range(0, len(dropped), STEP):
+                yield self._of_dropped(name, dropped[at : at + STEP], cut_ms)
+            yield from self._of_undecided(name, cut_ms)
 
-    def _was_stopped(self, job: Job) -> bool:
-        """Whether a job's runs wait for anything but the review, or no longer wait for that."""
-        gates = self._state.gates
-        queue = gates.get((ScopeKind.QUEUE, job.template.queue))
-        team = gates.get((ScopeKind.NAMESPACE, namespace_of(job.name)))
-        if queue is None or (team and team.paused) or holds.is_holding(self._state, job.name):
-            return True
-        queue = pause_causes.with_cause(queue)
-        is_reviewed = queue.paused and queue.cause is PauseCause.RESTORE
-        return not is_reviewed or queue.earlier_until_ms > self._until_ms
+    def _stop(self, job: Job) -> str:
+        """What may have kept every run of a job from starting; "" if nothing did."""
+        if job.name not in self._stops:
+            self._stops[job.name] = self._queue_stop(job.template.queue) or self._own_stop(job)
+        return self._stops[job.name]
+
+    def _queue_stop(self, name: str) -> str:
+        gate, restored = self._state.gates.get((ScopeKind.QUEUE, name)), self._state.restored
+        if restored and self._until_ms < restored.backup_time_ms:
+            return f"the backup, from {utc_text(restored.backup_time_ms)}, is newer than that time"
+        if gate is None or not gate.paused:
+            return f"queue {name} is no longer paused by the restore"
+        gate = pause_causes.with_cause(gate)
+        if gate.cause is not PauseCause.RESTORE or gate.earlier_until_ms:
+            return f"queue {name} was paused"
+        return f"queue {name} has a rate limit" if gate.rate_runs else ""
+
+    def _own_stop(self, job: Job) -> str:
+        state, spec = self._state, job.template
+        team = state.gates.get((ScopeKind.NAMESPACE, namespace_of(job.name)))
+        if team and (team.paused or team.rate_runs or team.resume_time_ms >= self._restore_ms):
+            return f"namespace {team.name} was paused, or has a rate limit"
+        if holds.is_holding(state, job.name):
+            return "it is held"
+        if job.update_time_ms >= self._restore_ms:  # The state no longer shows the backup's pause.
+            return "it was resumed, paused or changed after the restore"
+        hosts = state.roster.by_queue.get(spec.queue, {}).values() if spec.is_each_host else ()
+        if any(0 < host.absent_since_ms < self._restore_ms for host in hosts):
+            return "one of its hosts was absent"
+        for run in self._retries(job.name):
+            is_ahead = run.origin.child or not spec.overlap is run.template.overlap is Overlap.ALLOW
+            if is_ahead and run.ready_time_ms > self._until_ms:
+                return f"{run.name} waited for a later retry"
+        return ""
+
+    def _retries(self, name: str) -> Iterator[Run]:
+        """A job's runs and children that had failed an attempt in the backup, and are active."""
+        own = self._state.run_indexes.get(name)
+        for index in filter(None, (own, own and own.children)):
+            yield from filter(self._has_failed, map(self._state.runs.__getitem__, index.active))
+
+    def _has_failed(self, run: Run) -> bool:
+        """An attempt that the restore ended does not count, because it was running."""
+        return bool(run.attempts) and run.attempts[-1].end_index < self._restore_index
+
+    def _doubt(self, job: Job, run: Run) -> str:
+        """Why the lost cluster may not have completed a run, apart from its inputs and due time."""
+        if run.is_rerun:
+            return "backfills, repairs and retries of scheduled times always run"
+        if (family := run.stage.family) and (family.failed or family.cancelled):
+            return f"a part of {run.name} had failed"
+        if (self._has_failed(run) or run.hand_retry_count) and run.ready_time_ms > self._until_ms:
+            return f"{run.name} waited for a later retry"
+        return self._stop(job) or self._queue_stop(run.template.queue)
+
+    def _lateness(self, run: Run, cut_ms: int) -> str:
+        if run.cause not in SCHEDULED_CAUSES or (run.covers_to_ms or 0) <= cut_ms:
+            return ""
+        if run.job in self._unmet:
+            return f"it waits for {self._unmet[run.job]}, which was not done by then"
+        return "it was not yet due, or shares a run with later times"
+
+    def _stopped_below(self, name: str) -> Generator[None, None, str]:
+        """Returns a stopped job that follows a job through `after`, directly or not, or ""."""
+        queue, seen = [name], {name}
+        for upstream in queue:
+            for each in sorted(self._state.dependants.get(upstream, {}).keys() - seen):
+                if (job := self._state.job(each)) and self._stop(job):
+                    return each
+                seen.add(each)
+                queue.append(each)
+                yield
+        return ""
+
+    def _passed_on(self, run: Run) -> list[_Start] | None:
+        """The runs that a run's success would have queued for stopped jobs; None if too many."""
+        state, found, queue = self._state, list[_Start](), [run]
+        for each in () if run.origin.only else queue:
+            for new in dependants.following(state, changed(each, state=RunState.SUCCEEDED)):
+                if self._stop(state.jobs[new.job]):
+                    found.append((new.name, new.upstream, new.origin.inherited))
+                else:
+                    queue.append(new)
+                if len(queue) + len(found) > PASSED_ON_MAX:
+                    return None
+        return None if found and state.schema < schemas.HANDLED_AFTER_RUNS else found
 
     def _find_cuts(self, name: str) -> Iterator[None]:
-        """Fills in `_cuts` and `_open` for a job, and first for the jobs that it needs."""
+        """Fills in `_cuts` for a job, and first for the jobs that it needs."""
         stack = [name]
         while stack:
             job = self._state.job(stack[-1])
@@ -94,83 +201,114 @@ class Handled:
             if first := next((each.job for each in needs if each.job not in self._cuts), None):
                 stack.append(first)
                 continue
-            cut_ms = self._cuts[stack[-1]] = self._cut_ms(job) if job else 0
-            is_needed = stack[-1] in self._state.needed_by
-            self._open[stack.pop()] = self._open_ms(job, cut_ms) if job and is_needed else None
+            self._cuts[stack.pop()] = self._cut_ms(job) if job else 0
             yield
 
     def _cut_ms(self, job: Job) -> int:
         spec = job.template
         cut_ms = planner.due_until_ms(job, self._until_ms, self._state.calendars_of(spec))
-        for need in spec.needs:
-            if (open_ms := self._open[need.job]) is not None:
-                cut_ms = min(cut_ms, windows.reaching_ms(spec, need, open_ms) - 1)
+        first_ms = self._first_ms(job) if spec.needs else _NEVER
+        for need in spec.needs if first_ms <= cut_ms else ():
+            unmet_ms = self._unmet_ms(job, need, first_ms, cut_ms)
+            if unmet_ms < _NEVER and (ms := windows.reaching_ms(spec, need, unmet_ms)) <= cut_ms:
+                cut_ms, self._unmet[job.name] = ms - 1, need.job
+        for run in self._unfinished(job) if job.name in self._unmet else ():
+            if run.create_time_ms < self._restore_ms and (run.covers_to_ms or 0) > cut_ms:
+                cut_ms = min(cut_ms, (run.covers_from_ms or 0) - 1)  # It waited as a whole.
         if job.used_up:  # A late run can cover times beyond the last that `max_runs` allowed.
             _, later = self._rest(job, cut_ms, job.mark_time_ms)
             if job.run_count - later >= spec.max_runs:
                 return max(cut_ms, job.mark_time_ms)
         return cut_ms
 
-    def _open_ms(self, job: Job, cut_ms: int) -> int | None:
-        state, is_stopped = self._state, self._was_stopped(job)
-        plan = planner.plan_after(
-            job.name,
-            job.template,
-            anchor_time_ms=job.anchor_time_ms,
-            mark_time_ms=min(cut_ms, job.mark_time_ms) if job.paused or is_stopped else cut_ms,
-            calendars=state.calendars_of(job.template),
-        )
-        names = (*state.untriggered.get(job.name, ()), *state.active.get(job.name, ()))
-        left = (
-            run.covers_from_ms
-            for run in map(state.runs.__getitem__, names)
-            if not run.is_rerun and (is_stopped or not self._could_start(run))
-        )
-        return min(filter(None, (plan.next_time_ms, *left)), default=None)
+    def _unmet_ms(self, job: Job, need: Need, first_ms: int, last_ms: int) -> int:
+        """The first input of a job's times that has neither succeeded nor been handled promptly."""
+        state = self._state
+        if (upstream := state.job(need.job)) is None:
+            return first_ms - _ALL_MS
+        open_ms = pending_ms = self._first_ms(upstream)
+        doubts = (self._doubt(upstream, run) for run in self._unfinished(upstream))
+        if not (self._stop(upstream) or any(doubts) or any(self._retries(need.job))):
+            plan = planner.plan_after(
+                upstream.name,
+                upstream.template,
+                anchor_time_ms=upstream.anchor_time_ms,
+                mark_time_ms=self._cuts[need.job],
+                calendars=state.calendars_of(upstream.template),
+            )
+            open_ms = plan.next_time_ms or _NEVER
+        before_ms, every = windows.previous_ms(state, job, first_ms), replace(need, only_last=False)
+        for end_ms in first_ms, last_ms:  # An empty first window needs an earlier time.
+            window = windows.window(job.template, every, before_ms, end_ms, first_ms)
+            for gap in self._judge.answer(Question(need, *window, 0, False)).gaps:
+                kept = state.ledger[need.job].range_at(gap.time_ms)
+                is_pending = gap.why in _PENDING or (kept is not None and self._is_dropped(kept))
+                if gap.time_ms < pending_ms or not is_pending:
+                    open_ms = min(open_ms, gap.time_ms or first_ms - _ALL_MS)
+        return open_ms
 
-    def _could_start(self, run: Run) -> bool:
-        """False for a retry that was due later. An attempt that the restore ended was running."""
-        has_failed = run.attempts and run.attempts[-1].end_index < self._restore_index
-        return not (has_failed or run.hand_retry_count) or run.ready_time_ms <= self._until_ms
+    def _unfinished(self, job: Job) -> Iterator[Run]:
+        """The first runs of a job's scheduled times that have not ended."""
+        state = self._state
+        names = (*state.untriggered.get(job.name, ()), *state.active.get(job.name, ()))
+        runs = map(state.runs.__getitem__, names)
+        return (run for run in runs if run.cause in SCHEDULED_CAUSES and not run.is_rerun)
+
+    def _first_ms(self, job: Job) -> int:
+        """A job's first time that had no result in the backup."""
+        times = [job.next_time_ms, *(run.covers_from_ms for run in self._unfinished(job))]
+        times += (each.from_ms for each in self._dropped(job.name))
+        return min(filter(None, times), default=_NEVER)
+
+    def _dropped(self, name: str) -> list[Range]:
+        return list(filter(self._is_dropped, self._state.ledger[name].ranges))
 
     def _is_dropped(self, kept: Range) -> bool:
         return kept.reason in _BY_POLICY and kept.index > self._restore_index
 
-    def _is_handled(self, run: Run, cut_ms: int) -> bool:
-        if run.cause in SCHEDULED_CAUSES:
-            return (run.covers_to_ms or 0) <= cut_ms
-        period = run.origin.inherited
-        return (period.to_ms if period else run.due_time_ms) <= self._until_ms
-
-    def _of_runs(self, name: str, names: list[str], cut_ms: int) -> Step | None:
+    def _of_runs(self, name: str, names: list[str], cut_ms: int, below: str) -> Step | None:
         state = self._state
         if (job := state.job(name)) is None:
             return None
-        skipped, shortened, owners = [], [], set[str]()
+        skipped, shortened, owners, starts = [], [], set[str](), list[_Start]()
         spans: _Spans = defaultdict(list)
         for run in filter(is_waiting, filter(None, map(state.runs.get, names))):
             whole = state.runs[run.origin.child.parent] if run.origin.child else run
-            if whole.is_rerun or not self._could_start(whole):
+            time_ms, done, rest = run.nominal_time_ms or 0, run, None
+            if (run.covers_from_ms or run.due_time_ms) > self._until_ms and run is whole:
                 continue
-            time_ms = run.nominal_time_ms or 0
-            if self._is_handled(whole, cut_ms):
-                skipped.append(run.name)
-                kept = state.ledger[name].range_at(time_ms)
-                if run is whole and kept and kept.outcome is Outcome.RUN:
-                    spans[kept].append((time_ms, time_ms))
-            elif (run.covers_from_ms or 0) <= cut_ms < time_ms:
+            if (run.covers_from_ms or 0) <= cut_ms < time_ms:
                 from_ms, count = self._rest(job, cut_ms, run.covers_to_ms or time_ms)
-                shortened.append((run.name, from_ms or time_ms, count or 1))
-            else:
+                rest = run.name, from_ms or time_ms, count or 1
+                done = _until(run, windows.decided_before(state, job, cut_ms) or 0, rest[2])
+            if run is not whole:
+                if whole.stage.is_handled:
+                    skipped.append(run.name)
+                elif rest and (whole.covers_from_ms or 0) > cut_ms and not self._doubt(job, whole):
+                    shortened.append(rest)
                 continue
+            reason = self._doubt(job, run) or self._lateness(done, cut_ms)
+            passed = self._passed_on(done) if below and not reason else []
+            if reason or passed is None:
+                self.left.setdefault(name, reason or _STOPPED_BELOW.format(below))
+                continue
+            starts += passed
             owners.add(run.name)
-        if not owners:
+            if rest:
+                shortened.append(rest)
+                continue
+            skipped.append(run.name)
+            if (kept := state.ledger[name].range_at(time_ms)) and kept.outcome is Outcome.RUN:
+                spans[kept].append((time_ms, time_ms))
+        if not (skipped or shortened):
             return None
         for kept in state.ledger[name].ranges:
             if kept.outcome is Outcome.COALESCED and kept.run in owners and kept.from_ms <= cut_ms:
                 spans[kept].append((kept.from_ms, min(kept.to_ms, cut_ms)))
-        command, times, _ = self._step(job, spans)
-        return Step(replace(command, runs=tuple(skipped), shortened=tuple(shortened)), times)
+        command, times, *_ = self._step(job, spans)
+        command = replace(command, runs=tuple(skipped), shortened=tuple(shortened))
+        timers = sum(state.runs[each].origin.is_deferred for each in skipped)
+        return Step(replace(command, starts=tuple(starts)), times, timer_count=timers)
 
     def _of_dropped(self, name: str, ranges: list[Range], cut_ms: int) -> Step | None:
         if (job := self._state.job(name)) is None:
@@ -178,7 +316,7 @@ class Handled:
         current = filter(None, (self._state.ledger[name].range_at(one.from_ms) for one in ranges))
         dropped = filter(self._is_dropped, current)
         spans = {kept: [(kept.from_ms, min(kept.to_ms, cut_ms))] for kept in dropped}
-        command, times, _ = self._step(job, spans)
+        command, times, *_ = self._step(job, spans)
         count = sum(each.count for each in times)
         return Step(replace(command, added_count=count), times, count)
 
@@ -226,6 +364,13 @@ class Handled:
 
     def _table(self, job: Job, kept: Range) -> Timetable:
         return windows.range_timetable(self._state, job, kept)
+
+
+def _until(run: Run, last_ms: int, rest_count: int) -> Run:
+    """The run that would cover only the times of a late run up to `last_ms`."""
+    count = max(1, run.covers_count - rest_count)
+    origin = replace(run.origin, nominal_time_ms=last_ms, covers_to_ms=last_ms, covers_count=count)
+    return replace(run, name=f"{run.job}/{utc_name(last_ms)}", origin=origin)
 
 
 def _divided(table: Timetable, kept: Range, spans: list[tuple[int, int]]) -> Iterator[Range]:

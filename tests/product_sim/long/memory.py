@@ -14,8 +14,6 @@ def may_be_unknown(history, time):
 
 def may_vanish(history, time):
     """pipelines.md: a time from before its job existed appears only while its result is kept."""
-    if time.state == "handled" and history.jobs[time.job].is_after:
-        return True
     return time.ms < history.jobs[time.job].create_ms and is_crowded_out(history, time)
 
 

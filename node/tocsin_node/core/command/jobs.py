@@ -11,6 +11,7 @@ from tocsin_node.core.model import (
     RELEASED_EVENTS,
     JobSpec,
     PauseCause,
+    Period,
     Range,
     Record,
 )
@@ -146,6 +147,8 @@ class SkipHandled(Command, frozen=True, tag=233):
     shortened: tuple[tuple[str, int, int], ...] = ()  # runs, with their new first time and count
     decisions: tuple[Decision, ...] = ()  # for times after the mark; they create no run
     added_count: int = 0  # the times that have not yet counted toward `max_runs`
+    # The runs to create for stopped `after` jobs: name, upstream run and inherited period.
+    starts: Annotated[tuple[tuple[str, str, Period | None], ...], Since(9)] = ()
 
 
 class Fire(Command, frozen=True, tag=8):

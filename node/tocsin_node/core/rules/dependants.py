@@ -7,6 +7,7 @@ neither lose nor repeat it. Its name is derived from the upstream run's name.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import (
@@ -110,6 +111,18 @@ def _cycle(name: str, through: str) -> Rejected:
 
 def start(state: State, ended: Run) -> None:
     """Creates a run of each job whose `after` condition is met by the run that has just ended."""
+    for run in following(state, ended):
+        _store(state, state.jobs[run.job], run)
+
+
+def start_planned(state: State, name: str, upstream: str, period: Period | None) -> None:
+    """Creates a run that `following` has named, unless its job was deleted since."""
+    if (job := state.job(name.rpartition("/")[0])) is not None:
+        _store(state, job, new_run(job, name, _origin(state, upstream, period)))
+
+
+def following(state: State, ended: Run) -> Iterator[Run]:
+    """The runs that the end of a run calls for. They are not stored."""
     names = state.dependants.get(ended.job)
     if not names or state.job(ended.job) is None:
         return  # the runs of a deleted job start nothing
@@ -119,14 +132,17 @@ def start(state: State, ended: Run) -> None:
         if not any(_holds(after, ended) for after in job.template.after):
             continue
         period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
-        run = new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period))
-        # Skip the run if its name is taken, which can happen only before schema 7. Also skip it if
-        # the job is paused and `holds.cover` merges it into a run that is already waiting.
-        if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
-            continue
-        put_run(state, run)
-        if job.template.finish_within_ms:
-            overdue.watch(state, run)
+        yield new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period))
+
+
+def _store(state: State, job: Job, run: Run) -> None:
+    # Skip the run if its name is taken, which `following` allows only before schema 7. Also skip it
+    # if the job is paused and `holds.cover` merges it into a run that is already waiting.
+    if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
+        return
+    put_run(state, run)
+    if job.template.finish_within_ms:
+        overdue.watch(state, run)
 
 
 def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) -> None:

@@ -1,8 +1,8 @@
 """Records the work that a lost cluster handled after its backup, so that it does not run again.
 
 A handled time is SKIPPED in the ledger, with the reason `HANDLED`. Unlike other skipped times, it
-meets `needs`, and neither a repair nor a plain backfill runs it. Its run is cancelled without
-starting any dependant. planning/handled.py decides which times and runs these are.
+meets `needs`, and neither a repair nor a plain backfill runs it. Its run is cancelled, and starts
+only the `after` jobs that were stopped. planning/handled.py decides all of this.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import SkipHandled
 from tocsin_node.core.model import Job, Run, changed
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import alerts, bulk, checks, occurrences, runs
+from tocsin_node.core.rules import alerts, bulk, checks, dependants, occurrences, runs
 from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run
@@ -40,6 +40,8 @@ def skip(state: State, command: SkipHandled) -> Result:
         if (waiting := state.runs.get(name)) and is_waiting(waiting):
             state.deadlines.pop(name, None)
             runs.cancel(state, changed(waiting, is_handled=True), REASON)
+    for name, upstream, period in command.starts:
+        dependants.start_planned(state, name, upstream, period)
     deadline = state.deadlines.get(job.name)
     if deadline and any(old.from_ms <= deadline.from_ms <= old.to_ms for old, _ in command.ranges):
         del state.deadlines[job.name]

@@ -71,9 +71,10 @@ class HandledWork(ServiceBase):
             calls = asyncio.gather(*map(page.skip, found), return_exceptions=True)
             if all(all_answers(await calls)):
                 after = names[-1]
-            found = [each for each in found if each.time_count or each.run_count]
-            response.jobs.extend(found)
-            size_bytes += sum(each.ByteSize() for each in found)
+            response.jobs.extend(each for each in found if each.time_count or each.run_count)
+            left = [page.left(name) for name in names]
+            response.left_jobs.extend(each for each in left if each.left_reason)
+            size_bytes += sum(each.ByteSize() for each in (*found, *left))
             if page.is_over() or size_bytes > PAGE_BYTES:
                 response.next_page_token = encode_token((0, after), *parameters)
                 break
@@ -95,6 +96,9 @@ class _Page(ServiceBase):
 
     def is_over(self) -> bool:
         return self._replica.clock.elapsed_ms() > self._end_ms
+
+    def left(self, name: str) -> job_pb2.HandledJob:
+        return job_pb2.HandledJob(job=name, left_reason=self._handled.left.get(name, ""))
 
     async def skip(self, found: job_pb2.HandledJob) -> bool:
         """Adds a job's handled work to `found`. Returns False if the job needs another pass."""
@@ -133,6 +137,8 @@ def _add(found: job_pb2.HandledJob, step: Step) -> None:
     found.missed_count += step.dropped_count
     runs = [name for name in step.command.runs if CHILD_MARK not in name]
     found.run_count += len(runs)
+    found.timer_count += step.timer_count
+    found.after_run_count += len(step.command.starts)
     found.runs.extend(runs[: RUNS_NAMED - len(found.runs)])
     for name, from_ms, count in step.command.shortened:
         if CHILD_MARK not in name:
