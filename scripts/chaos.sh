@@ -22,6 +22,8 @@ stages=(
   --stage product "$python tests.product_sim"
   --stage long "$python tests.product_sim.long --seeds 300"
   --stage sharded "$python tests.product_sim.sharded --seeds 500"
+  --stage restored "$python tests.product_sim.restored"
+  --stage restored-shards "$python tests.product_sim.restored --shards"
   --stage shards "$python tests.shards.move_sim"
   --stage fuzz "$python tests.fuzz"
   --stage random "${larger[*]} $pytest ${random[*]} $SIDE_BY_SIDE --dist worksteal ${ARGS:-}"

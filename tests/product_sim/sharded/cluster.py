@@ -52,6 +52,8 @@ def _update_in_seeded_order(directory, found, update=Directory.update):
 class ShardedCluster:
     """Has the attributes of one of its groups, `focus`, at which the faults of one group strike."""
 
+    group_type = None  # in place of `Group`
+
     def __init__(self, sim, zones: ZoneDatabase | None = None):
         self.zones = zones or installed_zones()  # for the processes that start from now on
         self.groups = {}  # by shard, including removed ones
@@ -77,7 +79,7 @@ class ShardedCluster:
     def start_shard(self, shard, port_offset):
         if shard not in self.groups:
             config = self._sim.config.for_shard(shard, port_offset)
-            self.groups[shard] = Group(self._sim, config, self)
+            self.groups[shard] = (self.group_type or Group)(self._sim, config, self)
         return self.groups[shard]
 
     def stop_removed(self, state):
@@ -96,6 +98,8 @@ class ShardedCluster:
 
 class Group(nodes.SchedulerSimCluster):
     """One shard. Its followers apply the log too, because they route calls by it."""
+
+    node_type = None  # in place of `_Node`
 
     def __init__(self, sim, config, cluster):
         self.shard = config.shard_id
@@ -118,7 +122,9 @@ class Group(nodes.SchedulerSimCluster):
         self._sim.later(0.05, self._elect)
 
     def _build(self, node_id):
-        node = _Node(self._sim, self.log, node_id, config=self.config, zones=self._cluster.zones)
+        node = (self.node_type or _Node)(
+            self._sim, self.log, node_id, config=self.config, zones=self._cluster.zones
+        )
         node.server._peers.certificates = _CERTIFICATES
         node.server._peers.register(node.port)
         node.group.engine.tzdata = self._cluster.zones.release

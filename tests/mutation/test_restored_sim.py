@@ -1,0 +1,86 @@
+"""The comparison with a lost cluster finds the faults of 0.5.0 when their fixes are removed.
+
+Each mutant names the rule that must be reported, so that no other failure can pass for it.
+"""
+
+import re
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.product_sim.restored.story import play
+from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core.rules import dependants, keyed, needs, outages
+from tocsin_node.planning.handled import Handled
+
+SEEDS_MAX = 300
+
+
+def _by(report):
+    def play_seed(seed):
+        try:
+            play(seed)
+        except Violation as violation:
+            print(violation)
+            if re.search(report, str(violation)):
+                raise
+
+    return seeds(play_seed, SEEDS_MAX)
+
+
+MUTATIONS = (
+    Mutation(
+        "a trigger replaces a timer from before the restore",
+        keyed._predates_restore,
+        "return ",
+        "return False and ",
+        noticed_by=_by("Keys: .* an earlier run's key"),
+    ),
+    Mutation(
+        "a job's pause is forgotten once it has ended",
+        Handled._own_stop,
+        "job.update_time_ms >= self._restore_ms",
+        "False",
+        noticed_by=_by("Handled: the lost cluster did not run"),
+    ),
+    Mutation(
+        "a namespace's pause is forgotten once it has ended",
+        Handled._own_stop,
+        "team.resume_time_ms >= self._restore_ms",
+        "False",
+        noticed_by=_by("Handled: the lost cluster did not run"),
+    ),
+    Mutation(
+        "a stopped after job gets no run for a handled time",
+        dependants.start_planned,
+        "is not None:",
+        "and False:",
+        noticed_by=_by("Handled: no cluster ran"),
+    ),
+    Mutation(
+        "a time with a failed input is handled",
+        Handled._unmet_ms,
+        "gap.time_ms < pending_ms or not is_pending",
+        "False",
+        noticed_by=_by("Handled: the lost cluster did not run"),
+    ),
+    Mutation(
+        "an outage counts against needs_timeout",
+        outages.after,
+        "in state.outages:",
+        "in ():",
+        noticed_by=_by("Needs: "),
+    ),
+    Mutation(
+        "the review counts against needs_timeout",
+        needs.is_suspended,
+        "state.restored is not None",
+        "False",
+        noticed_by=_by("Needs: "),
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)

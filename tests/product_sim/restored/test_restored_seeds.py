@@ -1,0 +1,12 @@
+"""The first seeds of the comparison with a lost cluster. `make chaos SIM=restored` plays 300."""
+
+import pytest
+
+from tests.product_sim.restored.story import play
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sharded", [False, True])
+@pytest.mark.parametrize("seed", range(8))
+def test_recovery_agrees_with_the_cluster_that_was_lost(seed, sharded):
+    play(seed, sharded=sharded)
