@@ -4,6 +4,7 @@ from tests.fuzz.shard import NAMESPACES
 from tests.release.mixed_history import MINUTE_MS, QUEUES
 from tocsin_node.core import access as a
 from tocsin_node.core import command as c
+from tocsin_node.core import schemas
 from tocsin_node.core.model import DAY_MS
 
 
@@ -36,6 +37,19 @@ def apply_access(s):
     options = {name: s.chance(0.3) for name in ("merge", "prune", "reinstate", "prune_bindings")}
     records = principals, policies, tuple(tokens)
     s.apply(c.EnableAuth(), c.ApplyAccess(s.key(), *records, bindings=bindings, **options))
+
+
+def hand_over(s):
+    """Offboards a namespace and grants its queues again. Sometimes releases its earlier runs."""
+    s = s.cluster.home
+    if s.state.schema < schemas.EARLIER_RUNS:
+        return
+    for name in s.some(NAMESPACES, 1):
+        granted = (a.NamespacePolicy(name, tuple(sorted(QUEUES))),)
+        for policies in granted, (a.NamespacePolicy(name),), granted:
+            s.apply(c.EnableAuth(), c.ApplyAccess(s.key(), (), policies))
+        if s.chance(0.3):
+            s.apply(c.ApplyAccess(s.key(), (), granted, merge=True, release_runs=True))
 
 
 def add_team_tokens(s):
@@ -78,4 +92,11 @@ def record_activity(s):
     s.apply(c.RecordActivity(tuple((id_, s.pick(*times)) for id_ in ids), s.pick(*times)))
 
 
-ACTIONS = {apply_access: 0.5, add_team_tokens: 0.5, log_in: 0.6, log_out: 0.5, record_activity: 0.3}
+ACTIONS = {
+    apply_access: 0.5,
+    add_team_tokens: 0.5,
+    log_in: 0.6,
+    log_out: 0.5,
+    record_activity: 0.3,
+    hand_over: 0.3,
+}

@@ -62,6 +62,7 @@ class Log:
             assert _decided(live) == _decided(other), (
                 f"the replicas' results differ\n{live}\n{other}"
             )
+        _check_withheld(state)
         observer.note(commands, results)
         if state.log_index % self._restart_every == 0:
             self.restart()
@@ -82,6 +83,19 @@ class Log:
                 assert live == rebuilt[name], f"index {name} differs\n{live}\n{rebuilt[name]}"
         if state.schema < schemas.STORED_ORDER:
             _copy_order(state, self._restored)
+
+
+def _check_withheld(state):
+    """No run from before an offboarding is granted until it is released."""
+    if state.schema < schemas.EARLIER_RUNS or not state.access.enabled:
+        return
+    if state.access.changed_index == state.index:
+        return  # The grant may have come before the offboarding in this entry.
+    for run in state.changed_runs.values():
+        mark = state.access.offboarded.get(run.job.partition("/")[0])
+        if mark and run.lease and run.lease.token == state.index:
+            is_withheld = run.create_time_ms <= mark.time_ms and mark.released_ms < mark.time_ms
+            assert not is_withheld or run.job in state.access.all_watchers, run.name
 
 
 def _shown(chunk):

@@ -6,6 +6,7 @@ from tests.fuzz.shard import JOB_NAMES, PAYLOADS, Shard, zone_rules
 from tests.release.mixed_history import JOBS, MINUTE_MS, NO_REQUEST, QUEUES, seen
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
+from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.rules import backfill as backfills
 from tocsin_node.core.rules import zones
@@ -140,6 +141,8 @@ def cancel_key(s):
             s.apply(c.CancelRuns(s.key(), (run.name,), ""), c.RetryRuns(s.key(), (run.name,)))
             s.apply(replace(_trigger(s, job), key=run.origin.key))
         command = c.CancelKey(s.key(), run.job, run.origin.key, "")
+        if s.state.schema >= schemas.EARLIER_RUNS and s.state.access.offboarded:
+            command = replace(command, keeps_earlier=s.chance(0.5))
         for _ in range(s.pick(1, 2)):
             s.apply(command)
 

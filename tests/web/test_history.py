@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from tests.support.api import DEADLINE_S
+from tests.support.api import DEADLINE_S, until
 from tests.support.spanning import names, pages
 from tests.support.web_cluster import web_cluster, working
 from tests.web.test_stalls import ended, page, tocsin
@@ -130,6 +130,28 @@ async def test_a_new_owner_reads_nothing_of_the_earlier_one(web):
         assert (await owner.error(method, **fields)).reason == reason
     changes = str(await owner.call("ListJobChanges", name="red/a"))
     assert [word in changes for word in ("public", "secret", "first-owner")] == [True, False, False]
+
+
+async def test_an_earlier_run_stays_hidden_in_the_archive_if_it_ends_later(web):
+    root, worker = web.teams.root, Worker(credentials=web.cluster.admin_file, queues=["red"])
+    worker.handler("h")(lambda ctx: None)
+    await root.create("red/parts", parts={"count": 2}, keep_runs=1)
+    earlier = await root.trigger("red/parts", request_id="secret")
+    await web.teams.policy("red", [])
+    await web.teams.policy("red", ["red"])
+    await tocsin(web, "access grant red --release-runs")
+    owner, state = await web.teams.user("owner:red"), web.teams.server.group.replica.state
+    async with working(worker):
+        await ended(web, await web.client.get_run(earlier))
+        assert "secret" not in str(await owner.call("GetChildGrid", name="red/parts"))
+        await ended(web, await web.client.trigger("red/parts", request_id="own"))
+    await until(lambda: earlier not in state.runs)
+    for name in earlier, f"{earlier}@0":
+        assert (await root.call("GetRun", name=name, with_archived=True)).run.archived
+        error = await owner.error("GetRun", name=name, with_archived=True)
+        assert error.reason == "RUN_NOT_FOUND"
+    found = str(await everything(owner))
+    assert ("manual-own" in found, "secret" in found) == (True, False)
 
 
 async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):

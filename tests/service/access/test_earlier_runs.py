@@ -164,6 +164,12 @@ async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
     assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"
 
 
+async def test_skipping_a_hold_cancels_no_earlier_run(kept):
+    await kept.new.call("PauseJob", name=JOB, hold=True)
+    await kept.new.call("ResumeJob", name=JOB, skip=True)
+    assert kept.state.runs[WAITING].state is RunState.PENDING
+
+
 async def test_an_earlier_runs_failure_reaches_no_subscription_of_the_next_team(kept):
     await kept.new.create("red/alerts", handler="other", notify={"jobs": []})
     await command(kept.teams, "access grant red --release-runs")

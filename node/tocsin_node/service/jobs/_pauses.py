@@ -11,7 +11,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
-from tocsin_node.core.rules import holds, restores, splitting
+from tocsin_node.core.rules import holds, offboarding, restores, splitting
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
@@ -124,6 +124,8 @@ def _is_dropped(replica: Replica, name: str) -> bool:
     if name not in state.waiting and name not in state.families.started:
         return False
     if (run := state.runs[name]).cancel_requested or not holds.has_waiting_work(state, run):
+        return False
+    if offboarding.is_withheld(state, run):
         return False
     return holds.is_held(state, run) and not holds.outlasts_skip(state, run, replica.clock.now_ms())
 
