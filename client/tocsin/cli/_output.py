@@ -58,9 +58,9 @@ def show_list(
         spare: see `table`.
     """
     if settings.output == "json":
-        click.echo(json.dumps([to_json(item) for item in items], indent=2, ensure_ascii=False))
+        echo_json([to_json(item) for item in items], indent=2)
     elif settings.output == "yaml":
-        click.echo(_yaml([to_json(item) for item in items]), nl=False)
+        echo_yaml(_yaml([to_json(item) for item in items]))
     elif settings.output == "name":
         for item in items:
             click.echo(safe(name(item)))
@@ -82,9 +82,9 @@ def show_object(
 ) -> None:
     """Prints one thing: one JSON object, one YAML mapping, its name, or what `text` prints."""
     if settings.output == "json":
-        click.echo(json.dumps(data(), indent=2, ensure_ascii=False))
+        echo_json(data(), indent=2)
     elif settings.output == "yaml":
-        click.echo(_yaml(data()), nl=False)
+        echo_yaml(_yaml(data()))
     elif settings.output == "name":
         click.echo(safe(name))
     else:
@@ -94,12 +94,33 @@ def show_object(
 def stream_object(settings: Settings, data: Callable[[], Any], *, name: str, line: str) -> None:
     """Prints one item of a stream: JSON on one line, a YAML document, or a line of text."""
     if settings.output == "json":
-        click.echo(json.dumps(data(), ensure_ascii=False, separators=(",", ":")))
+        echo_json(data(), separators=(",", ":"))
     elif settings.output == "yaml":
-        click.echo("---\n" + _yaml(data()), nl=False)
+        echo_yaml("---\n" + _yaml(data()))
     else:
         click.echo(safe(name if settings.output == "name" else line))
     sys.stdout.flush()
+
+
+def echo_json(data: Any, **options: Any) -> None:
+    """Prints JSON. On a terminal, text that could affect the display makes it ASCII."""
+    text = json.dumps(data, ensure_ascii=False, **options)
+    click.echo(json.dumps(data, **options) if _affects_terminal(text) else text)
+
+
+def echo_yaml(text: str) -> None:
+    """Like `echo_json`, for YAML text."""
+    if _affects_terminal(text):
+        import yaml  # noqa: PLC0415 - only for -o yaml
+
+        text = yaml.emit(yaml.parse(text), allow_unicode=False)
+    click.echo(text, nl=False)
+
+
+def _affects_terminal(text: str) -> bool:
+    # `again` redirects stdout, and then prints the text on the real one.
+    is_shown = any(each is not None and each.isatty() for each in (sys.stdout, sys.__stdout__))
+    return is_shown and safe(text, keep=_display.ORDINARY) != text
 
 
 def again(show: Callable[[], None], *, every_s: float) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
@@ -347,11 +346,11 @@ def export(
             require_payload(job)  # before any output
         documents = (exported(client, job, full=full) for job in jobs)
         if settings.output == "json":
-            click.echo(json.dumps(list(documents), indent=2, ensure_ascii=False))
+            _output.echo_json(list(documents), indent=2)
             return
         for document in documents:
             click.echo("---" if len(jobs) > 1 else "", nl=len(jobs) > 1)
-            click.echo(dumped(document), nl=False)
+            _output.echo_yaml(dumped(document))
     if not jobs:
         _output.note("no jobs")
 

@@ -89,8 +89,10 @@ def sync(
             "renames": list(report.renames),
             "warnings": list(report.warnings),
         }
-        text = json.dumps(document, indent=2) if settings.output == "json" else dumped(document)
-        click.echo(text.rstrip("\n"))
+        if settings.output == "json":
+            click.echo(json.dumps(document, indent=2))
+        else:
+            _output.echo_yaml(dumped(document))
     elif settings.output == "name":
         changed = (*report.created, *report.updated, *report.resumed, *report.deleted)
         for name in dict.fromkeys((*changed, *report.paused)):
