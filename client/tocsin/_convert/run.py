@@ -65,6 +65,7 @@ def from_run(message: run_pb2.Run) -> Run:
         deferred=message.deferred,
         erased=message.erased,
         repeated=message.repeated,
+        shortened=message.shortened,
         key=message.key,
         superseded=message.superseded,
         key_cancelled=message.key_cancelled,

@@ -179,6 +179,8 @@ class Run:
             `parent=NAME`.
         only: For a partial run, the parts or hosts that its trigger chose.
         erased: It is older than `limits.run_retention`, so its input and output were erased.
+        shortened: A batch's answer was too large to hold its parameters, attempts and result.
+            `get_run` returns them.
         repeated: A trigger found that its `request_id` had already created this run, and changed
             nothing. Check `state`, because the run may have ended.
         key: The key that its trigger gave. Empty for a viewer.
@@ -253,6 +255,7 @@ class Run:
     kept: bool = field(default=False, compare=False)
     archived: bool = field(default=False, compare=False)
     before_restore: bool = field(default=False, compare=False)
+    shortened: bool = field(default=False, compare=False, repr=False)
 
     @property
     def job(self) -> str:

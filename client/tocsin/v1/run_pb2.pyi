@@ -474,6 +474,7 @@ class Run(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     ERASED_FIELD_NUMBER: _builtins.int
     REPEATED_FIELD_NUMBER: _builtins.int
+    SHORTENED_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     SUPERSEDED_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
@@ -559,6 +560,10 @@ class Run(_message.Message):
     repeated: _builtins.bool
     """Only triggers set it. An earlier request with the same ID created this run, which may have ended
     since, and this request changed nothing.
+    """
+    shortened: _builtins.bool
+    """Only batches of triggers set it. The answer would have exceeded 4 MiB, so it omits the run's
+    `params`, `only`, `attempts`, `result`, `children` and `event`. GetRun returns them.
     """
     key: _builtins.str
     """The key that its trigger gave. Empty for a caller who is only a viewer."""
@@ -685,6 +690,7 @@ class Run(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         erased: _builtins.bool = ...,
         repeated: _builtins.bool = ...,
+        shortened: _builtins.bool = ...,
         key: _builtins.str = ...,
         superseded: _builtins.bool = ...,
         replaced: _builtins.bool = ...,
@@ -695,7 +701,7 @@ class Run(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

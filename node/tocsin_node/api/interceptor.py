@@ -22,6 +22,7 @@ import grpc
 from google.protobuf.message import DecodeError, Message
 
 from tocsin_node.admission import RequestError
+from tocsin_node.api.fitting import serialize_fitted
 from tocsin_node.api.forwarder import ForwardedError, serialize
 from tocsin_node.api.metadata import (
     DETAILS_KEY,
@@ -40,7 +41,7 @@ from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.access.redaction import redacted
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
+from tocsin_node.service.methods import METHODS, PATH_PREFIX, Effect, Method
 from tocsin_node.service.routing import Router, UnaryHandler
 from tocsin_node.service.status import to_status
 from tocsin_node.shards.routing.errors import for_caller
@@ -93,18 +94,19 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         # Requests stay bytes until the call is admitted. Decoding them here also makes a malformed
         # request INVALID_ARGUMENT, where gRPC would report INTERNAL.
         parse = handler.request_deserializer
+        write = serialize_fitted if method.effect is Effect.WRITE else serialize
         if handler.unary_unary is not None:
             unary = handler.unary_unary
             if self._queue is not None:
                 unary = self._queue.wrap(method, unary)
             serve = self._unary(method, self._guard.protect(method, unary), parse)
-            return grpc.unary_unary_rpc_method_handler(serve, None, serialize)
+            return grpc.unary_unary_rpc_method_handler(serve, None, write)
         if handler.unary_stream is not None:
             serve = self._server_stream(method, handler.unary_stream, parse)
             return grpc.unary_stream_rpc_method_handler(serve, None, serialize)
         assert handler.stream_stream is not None, f"{method.name}: client streaming is unsupported"
         serve = self._bidirectional(method, handler.stream_stream, parse)
-        return grpc.stream_stream_rpc_method_handler(serve, None, serialize)
+        return grpc.stream_stream_rpc_method_handler(serve, None, write)
 
     def _unary(self, method: Method, handler: UnaryHandler, parse: Parse) -> Callable[..., Any]:
         async def serve(data: bytes, call: Any) -> Message | bytes:

@@ -20,26 +20,33 @@ from tocsin._transport import partial
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError
 from tocsin.v1 import access_pb2
+from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.guard import PUBLIC_BYTES_MAX
+from tocsin_node.service.access.permission import Permission
 from tocsin_node.service.methods import METHODS
 from tocsin_node.web import events, guards, openapi, request_json
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
 from tocsin_node.web.sessions import token_of
 
+SMALL_BYTES_MAX = 16 * 1024  # parsed at once, in a few milliseconds
+
 
 async def _call(method: MethodDescriptor, request: Request) -> Response:
     backend: Backend = request.app.state.backend
-    is_public = METHODS[f"/{method.containing_service.full_name}/{method.name}"].permission.public
-    token = "" if is_public else token_of(request)
-    limit_bytes = PUBLIC_BYTES_MAX if is_public else guards.BODY_BYTES_MAX
-    document, kind = await guards.read_object(request, limit_bytes), method.input_type
+    permission = METHODS[f"/{method.containing_service.full_name}/{method.name}"].permission
+    token = "" if permission.public else token_of(request)
+    limit_bytes = PUBLIC_BYTES_MAX if permission.public else guards.BODY_BYTES_MAX
+    body = await guards.read_body(request, limit_bytes)
+    is_large, kind = len(body) > SMALL_BYTES_MAX and not permission.public, method.input_type
+    caller = await _admitted(backend, token, permission) if is_large else None
+    document = await asyncio.to_thread(guards.object_of, body) if caller else guards.object_of(body)
     warnings: list[str] = []
-    if request_json.has_file_jobs(document, kind):
-        # Translating is costly, so the token is checked first.
-        await backend.call(token, access_pb2.WhoAmIRequest())
-        document, warnings = await asyncio.to_thread(request_json.translate_jobs, document, kind)
-    message = request_json.parse(document, kind)
+    if caller or request_json.has_file_jobs(document, kind):
+        caller = caller or await _admitted(backend, token, permission)
+        message, warnings = await asyncio.to_thread(request_json.read, document, kind, caller)
+    else:
+        message = request_json.parse(document, kind)
     if method.server_streaming:
         message.from_revision = events.last_position(request, 2**63) or message.from_revision
         return await events.stream(_watch(backend, token, message))
@@ -60,6 +67,15 @@ async def _call(method: MethodDescriptor, request: Request) -> Response:
         headers[partial.MISSING_SHARDS] = ",".join(map(str, sorted(missing)))
     response.headers.update(headers)
     return response
+
+
+async def _admitted(backend: Backend, token: str, permission: Permission) -> Caller:
+    """Checks the token and role before costly parsing. The node checks them again."""
+    principal = (await backend.call(token, access_pb2.WhoAmIRequest())).principal
+    caller = Caller(principal.name, tuple(principal.roles))
+    if not permission.admits(caller):
+        raise request_json.denial(caller, permission.roles[0])
+    return caller
 
 
 async def _watch(backend: Backend, token: str, request: Any) -> AsyncGenerator[bytes, None]:

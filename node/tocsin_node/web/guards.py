@@ -20,6 +20,12 @@ PAGE_HEADER = "X-Tocsin-Request"
 HEALTH_PATH = "/healthz"
 SAFE_METHODS = ("GET", "HEAD")
 
+_NO_OBJECT = "the request body must be a JSON object"
+_JSON_PROBLEMS: dict[type, str] = {
+    UnicodeDecodeError: "it is not valid UTF-8",
+    UnicodeEncodeError: "a string has half of a surrogate pair",
+    RecursionError: "it is nested too deeply",
+}
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
 _RESPONSE_HEADERS = {
     "Content-Security-Policy": (
@@ -97,14 +103,43 @@ async def read_body(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> byte
 
 
 async def read_object(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> dict[str, Any]:
+    return object_of(await read_body(request, limit_bytes))
+
+
+def object_of(body: bytes) -> dict[str, Any]:
     try:
-        document = json.loads(await read_body(request, limit_bytes))
+        document = json.loads(body, object_pairs_hook=_object)
         json.dumps(document, ensure_ascii=False).encode()  # rejects lone surrogates
-    except (ValueError, RecursionError):
-        document = None
+    except (ValueError, RecursionError) as error:
+        raise HTTPException(400, f"{_NO_OBJECT}: {_json_problem(error)}") from None
     if not isinstance(document, dict):
-        raise HTTPException(400, "the request body must be a JSON object")
+        raise HTTPException(400, _NO_OBJECT)
     return document
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    for key, value in pairs if len(found) < len(pairs) else ():
+        if found[key] is not value and found[key] != value:
+            raise ValueError(f"the key {json.dumps(key[:64])} is repeated")
+    return found
+
+
+def _json_problem(error: Exception) -> str:
+    if not isinstance(error, json.JSONDecodeError):
+        return _JSON_PROBLEMS.get(type(error)) or str(error).partition(";")[0]
+    text, cause = error.doc, error.msg.removesuffix(" at").removesuffix(" starting")
+    before = text[: error.pos].rstrip()
+    if "trailing comma" in cause or (
+        before.endswith(",") and text.startswith(("}", "]"), error.pos)
+    ):
+        cause = "a trailing comma"
+        error = json.JSONDecodeError(cause, text, text.rfind(",", 0, error.pos + 1))
+    elif text.startswith(("//", "/*", "#"), error.pos):
+        cause = "a comment"
+    elif text.startswith("```", error.pos):
+        cause = "a code fence"
+    return f"line {error.lineno}, column {error.colno}: {cause}"
 
 
 def _relative(url: str, request: Request) -> str:

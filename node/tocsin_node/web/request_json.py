@@ -9,39 +9,51 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _convert
 from tocsin._convert.common import wire_duration
 from tocsin._input.tree import join, shown
 from tocsin._specs import job_data
 from tocsin._specs.job_documents import KEYS, BadDocuments, full_name
-from tocsin.errors import InvalidArgument
+from tocsin.errors import InvalidArgument, NotAllowed
 from tocsin.params import text_of
 from tocsin.schedule import duration
 from tocsin.v1 import job_pb2
+from tocsin_node.admission.jobs import SCHEDULES_MAX
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.access.permission import namespaces_of
 from tocsin_node.web import openapi
 
 ERROR_LENGTH_MAX = 600
 VIOLATIONS_MAX = 16
-FILE_JOBS_MAX = 1_000
+BATCH_MAX = 1_000  # jobs or triggers
+# Up to this many schedules are parsed, so that a batch gets the node's error for that job alone.
+SCHEDULES_PARSED_MAX = 100
 
 _JOB = job_pb2.Job.DESCRIPTOR
+_APPLY = job_pb2.ApplyJobsRequest.DESCRIPTOR
+_EDITS = job_pb2.CreateJobRequest.DESCRIPTOR, job_pb2.UpdateJobRequest.DESCRIPTOR, _APPLY
 _FILE_KEYS = KEYS - {field.name for field in _JOB.fields}
+_SCHEDULE_KEYS = ("cron", "every", "every_local", "at", "schedule", "schedules")
+_OFFSET = re.compile(r"T[\d:.]+(Z|[-+]([01]?\d|2[0-3]):[0-5]?\d)\Z", re.IGNORECASE)
 _SECONDS = re.compile(r"[^a-z]*s|[\d.]+e[-+]?\d+s")  # left to protobuf
 
 
 def has_file_jobs(document: dict[str, Any], kind: Descriptor) -> bool:
-    """Whether `translate_jobs` has work to do, which can take a second or more."""
+    """Whether `read` has work to do, which can take a second or more."""
     return bool(_file_jobs(_nested(document, kind), kind))
 
 
-def translate_jobs(document: dict[str, Any], kind: Descriptor) -> tuple[dict[str, Any], list[str]]:
-    """Rewrites the jobs that have a job file's keys as proto JSON. Also returns their warnings."""
+def read(document: dict[str, Any], kind: Descriptor, caller: Caller) -> tuple[Any, list[str]]:
+    """Like `parse`, for a large body or one with a job file's keys. Also returns their warnings."""
     document, warnings = _nested(document, kind), list[str]()
-    found = _file_jobs(document, kind)
-    if len(found) > FILE_JOBS_MAX:
-        raise _invalid("jobs", f"got {len(found)} jobs, expected at most {FILE_JOBS_MAX}")
-    for path, keys in found.items():
+    for name in document.keys() & kind.fields_by_name.keys() & {"jobs", "triggers"}:
+        if isinstance(items := document[name], list) and len(items) > BATCH_MAX:
+            raise _invalid(name, f"got {len(items)} {name}, expected at most {BATCH_MAX}")
+    for path, keys in _jobs(document, kind).items():
+        _check_job(keys, path, kind, caller)
+    for path, keys in _file_jobs(document, kind).items():
         try:
             job = job_data.read(keys)
             job = job_data.in_namespace(job, full_name(job.name).partition("/")[0])
@@ -53,7 +65,27 @@ def translate_jobs(document: dict[str, Any], kind: Descriptor) -> tuple[dict[str
         keys.clear()
         keys.update(message)
         warnings += job.warnings
-    return document, warnings
+    return parse(document, kind), warnings
+
+
+def _check_job(keys: dict[str, Any], path: str, kind: Descriptor, caller: Caller) -> None:
+    """Makes the checks that need no parsing."""
+    name = keys.get("job", keys.get("name"))
+    for namespace in namespaces_of([name] if isinstance(name, str) else []):
+        if kind in _EDITS and not caller.has(Role.EDITOR, namespace):
+            if kind is not _APPLY:
+                raise denial(caller, Role.EDITOR, namespace)
+            keys.clear()
+            keys["name"] = name  # The node refuses this job alone. It has no handler to be stored.
+    for key in _SCHEDULE_KEYS:
+        if isinstance(items := keys.get(key), list) and len(items) > SCHEDULES_PARSED_MAX:
+            problem = f"got {len(items)} schedules, allowed: at most {SCHEDULES_MAX}"
+            raise _invalid(join(path, key), problem)
+
+
+def denial(caller: Caller, role: Role, scope: str = "") -> NotAllowed:
+    error = caller.missing(role, scope)
+    return NotAllowed(error.message, reason=error.reason, metadata=error.detail)
 
 
 def _nested(document: dict[str, Any], kind: Descriptor) -> dict[str, Any]:
@@ -68,11 +100,15 @@ def _nested(document: dict[str, Any], kind: Descriptor) -> dict[str, Any]:
 
 def _file_jobs(document: dict[str, Any], kind: Descriptor) -> dict[str, dict[str, Any]]:
     """The jobs with the key `job`, which the message lacks, by path."""
+    return {path: keys for path, keys in _jobs(document, kind).items() if "job" in keys}
+
+
+def _jobs(document: dict[str, Any], kind: Descriptor) -> dict[str, dict[str, Any]]:
     found = {}
     for name in (field.name for field in kind.fields if field.message_type is _JOB):
         value = document.get(name)
         for index, item in enumerate(value if isinstance(value, list) else [value]):
-            if isinstance(item, dict) and "job" in item:
+            if isinstance(item, dict):
                 found[name if item is value else join(name, index)] = item
     return found
 
@@ -110,6 +146,8 @@ def _message(document: object, kind: Descriptor, path: str) -> dict[str, Any]:
     result = dict(document)
     for field in kind.fields:
         key = field.json_name if field.json_name in document else field.name
+        if key != field.name and document.get(field.name, document[key]) != document[key]:
+            raise _invalid(join(path, key), f"is repeated as {field.name}")
         if (value := document.get(key)) is None:
             continue
         name = join(path, field.json_name)
@@ -134,6 +172,8 @@ def _value(value: object, field: FieldDescriptor, path: str) -> object:
         return _enum_name(value, field.enum_type, path)
     elif inner and inner.file.package == _JOB.file.package and not openapi.is_map(inner):
         return _message(value, inner, path)
+    elif inner and inner.name == "Timestamp":
+        _check_time(value, path)
     elif inner:
         try:
             if field.name == "params" and isinstance(value, dict):
@@ -143,6 +183,17 @@ def _value(value: object, field: FieldDescriptor, path: str) -> object:
         except (TypeError, ValueError) as error:
             raise _invalid(path, str(error)) from None
     return value
+
+
+def _check_time(value: Any, path: str) -> None:
+    try:
+        Timestamp().FromJsonString(value)
+        if _OFFSET.search(value):  # The parser takes any two numbers for an offset.
+            return
+    except (ValueError, TypeError, OverflowError):
+        pass
+    examples = "2027-03-01T09:00:00Z or 2027-03-01T09:00:00+01:00"
+    raise _invalid(path, f"got {shown(str(value))}, expected a time such as {examples}")
 
 
 def _enum_name(word: str, kind: EnumDescriptor, path: str) -> str:

@@ -92,5 +92,5 @@ def _too_large(failure: Failure) -> Failure:
         failure,
         code="INVALID_ARGUMENT",
         message=f"the message size limit is {MESSAGE_BYTES_MAX} bytes: {failure.message}",
-        hint="send smaller batches or request smaller pages",
+        hint="request smaller pages or batches; a write may have taken effect, so check first",
     )

@@ -34,7 +34,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import jitter_ms
 from tocsin_node.service import _convert, status
-from tocsin_node.service.access.caller import ANONYMOUS
+from tocsin_node.service.access.caller import ANONYMOUS, Role
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply, _paused_edits, _pauses, _restored
@@ -223,7 +223,11 @@ class JobWrites(ServiceBase):
             faults.add("jobs", f"got {count + by_column} jobs, allowed: {allowed}")
         faults.refuse_if_any()
         wanted: list[Wanted | RequestError] = []
-        read = self._read(request.jobs) if count else self._reader.read_columns(request.columns)
+        read = (
+            self._read(request.jobs, context)
+            if count
+            else self._reader.read_columns(request.columns)
+        )
         time_slice = TimeSlice(self._replica.clock)
         for one in read:
             wanted.append(one if context.caller is ANONYMOUS else self._permitted(one, context))
@@ -280,9 +284,13 @@ class JobWrites(ServiceBase):
                 return denial
         return one
 
-    def _read(self, jobs: Iterable[job_pb2.Job]) -> Iterator[Wanted | RequestError]:
+    def _read(
+        self, jobs: Iterable[job_pb2.Job], context: CallContext
+    ) -> Iterator[Wanted | RequestError]:
         for number, job in enumerate(jobs):
             try:
+                if name := admission.full_name(job.name):
+                    context.caller.require(Role.EDITOR, namespace_of(name))
                 yield self._reader.read(job, f"jobs[{number}]")
             except RequestError as refusal:
                 yield refusal
