@@ -374,13 +374,13 @@ async def test_a_gap_or_a_long_history_gives_a_lower_bound(site, monkeypatch):
 @pytest.mark.parametrize(
     "request_",
     [
-        {"names": ["a"]},
-        {"parent": "red/a", "names": ["a"]},
+        {"relative_names": ["a"]},
+        {"parent": "red/a", "relative_names": ["a"]},
         {"parent": "red"},
-        {"parent": "red", "names": ["", ""]},
-        {"parent": "red", "names": list(map(str, range(1_001)))},
-        {"parent": "red", "names": ["a", "b"], "keys": ["k"]},
-        {"parent": "red", "names": ["a"], "keys": ["k"] * 1_001},
+        {"parent": "red", "relative_names": ["", ""]},
+        {"parent": "red", "relative_names": list(map(str, range(1_001)))},
+        {"parent": "red", "relative_names": ["a", "b"], "keys": ["k"]},
+        {"parent": "red", "relative_names": ["a"], "keys": ["k"] * 1_001},
     ],
 )
 async def test_a_bad_request_is_refused(site, request_):

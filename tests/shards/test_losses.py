@@ -14,7 +14,7 @@ async def test_timers_are_counted_in_every_shard(tmp_path):
             await caller.create(f"{namespace}/j")
             await caller.trigger(f"{namespace}/j")
             await caller.call("TriggerJobLater", name=f"{namespace}/j", delay={"seconds": 9_000})
-            found = await caller.call("CountLosses", parent=namespace, names=["j", ""])
+            found = await caller.call("CountLosses", parent=namespace, relative_names=["j", ""])
             assert [each.timer_count for each in found.losses] == [1, 1]
         for validate_only in True, False:
             swept = await caller.call("CancelRuns", filter="*", validate_only=validate_only)

@@ -97,7 +97,7 @@ class HistoryCalls(ServiceCalls):
             for start in range(0, len(wanted), COUNTED_AT_ONCE):
                 request = job_pb2.CountLossesRequest(
                     parent=namespace,
-                    names=wanted[start : start + COUNTED_AT_ONCE],
+                    relative_names=wanted[start : start + COUNTED_AT_ONCE],
                     keys=items(keys),
                     keep_archived_runs=keep_archived_runs,
                 )
@@ -105,7 +105,7 @@ class HistoryCalls(ServiceCalls):
                     response = await self._pool.call(
                         lambda s: s.jobs.CountLosses, request, within=self.timeout
                     )
-                for own, losses in zip(request.names, response.losses, strict=True):
+                for own, losses in zip(request.relative_names, response.losses, strict=True):
                     found |= dict.fromkeys(given[own], read(Losses, losses))
         return found
 

@@ -2153,7 +2153,7 @@ class CountLossesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PARENT_FIELD_NUMBER: _builtins.int
-    NAMES_FIELD_NUMBER: _builtins.int
+    RELATIVE_NAMES_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     KEEP_ARCHIVED_RUNS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
@@ -2161,26 +2161,26 @@ class CountLossesRequest(_message.Message):
     keep_archived_runs: _builtins.bool
     """Count for a sync or a prune, which keeps archived runs from command schema 9. Default: false."""
     @_builtins.property
-    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+    def relative_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 names within it: `{job}` for deleting a job, `{job}/{run}` for cancelling a run, or an
         empty name for deleting every job of the namespace, also those that only the archive still has.
         """
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 1,000 keys. Counts what CancelByKey would cancel instead. `names` must then be one job."""
+        """Up to 1,000 keys. Counts what CancelByKey would cancel instead. The name must then be one job."""
 
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
-        names: _abc.Iterable[_builtins.str] | None = ...,
+        relative_names: _abc.Iterable[_builtins.str] | None = ...,
         keys: _abc.Iterable[_builtins.str] | None = ...,
         keep_archived_runs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_archived_runs", b"keep_archived_runs", "keys", b"keys", "names", b"names", "parent", b"parent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_archived_runs", b"keep_archived_runs", "keys", b"keys", "parent", b"parent", "relative_names", b"relative_names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -42,7 +42,7 @@ class LossCounts(ServiceBase):
         state, namespace = self._replica.state, request.parent
         archive, response = self._open_archive(context), job_pb2.CountLossesResponse()
         deleted = []
-        for own in request.names:
+        for own in request.relative_names:
             name = f"{namespace}/{own}"
             losses = response.losses.add(
                 timer_count=0, failed_run_count=0, archived_run_count=0, kept_run_count=0
@@ -83,11 +83,11 @@ class LossCounts(ServiceBase):
 
 
 def _check(request: job_pb2.CountLossesRequest) -> None:
-    faults, names = Violations(), request.names
+    faults, names = Violations(), request.relative_names
     if not admission.parent(request.parent, "parent", faults, job_allowed=False).namespace:
         faults.add("parent", "a namespace is required")
     if not 1 <= len(names) <= NAMES_MAX or len(set(names)) < len(names):
-        faults.add("names", f"got {len(names)} names, allowed: 1 to {NAMES_MAX} different ones")
+        faults.add("relative_names", f"got {len(names)}, allowed: 1 to {NAMES_MAX} different ones")
     if request.keys and (len(names) != 1 or len(request.keys) > NAMES_MAX):
         faults.add("keys", f"allowed: at most {NAMES_MAX} keys of one job")
     faults.refuse_if_any()

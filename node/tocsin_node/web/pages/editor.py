@@ -87,7 +87,7 @@ async def edit(view: View) -> Response:
 async def _losses(view: View, job: Job) -> Losses:
     namespace, _, own = job.name.partition("/")
     try:
-        found = await view.call(job_pb2.CountLossesRequest(parent=namespace, names=[own]))
+        found = await view.call(job_pb2.CountLossesRequest(parent=namespace, relative_names=[own]))
     except ApiError:
         return without_count(job)
     return read(Losses, found.losses[0])
