@@ -71,7 +71,10 @@ def is_script(members: dict[str, Any], *, is_edit: bool) -> bool:
 
 
 def newer_key(payload: bytes) -> str:
-    """What a payload has that a worker before 0.6.0 cannot run, if anything."""
+    """What a payload has that a worker before 0.6.0 cannot run, if anything.
+
+    Keep this in step with the worker features in the leader's dispatch/features.py.
+    """
     members = read(payload) if _MAY_BE_NEWER.search(payload) else None
     if members is None:
         return ""

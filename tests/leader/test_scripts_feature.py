@@ -19,6 +19,7 @@ SCRIPT = "#!/bin/bash\ntrue"
         ({"command": SCRIPT}, True),
         ({"command": "true", "shell": "/bin/bash -e"}, True),
         ({"command": "true", "shell": "/usr/bin/env bash"}, True),
+        ({"command": "true", "shell": "/usr/bin/nice /bin/bash"}, True),
         ({"command": SCRIPT, "shell": "/bin/sh"}, False),
         ({"command": "#!/bin/sh\ntrue"}, False),
         ({"command": "true", "shell": "/my tools/sh", "env": {"shebang": "1"}}, False),

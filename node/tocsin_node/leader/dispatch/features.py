@@ -15,7 +15,6 @@ import re
 
 import msgspec
 
-from tocsin import _scripts
 from tocsin_node.core.model import Run
 
 Features = tuple[str, ...]
@@ -25,6 +24,7 @@ HTTP_SERVICES = "http-services"
 HTTP_SERVICES_2 = "http-services-2"
 HTTP_HANDLER = "http"
 SCRIPTS = "scripts"
+SHELL_HANDLER = "shell"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
@@ -47,6 +47,12 @@ class _HttpOptions(msgspec.Struct):
     trusted_origins: msgspec.Raw = msgspec.Raw()
 
 
+class _ShellOptions(msgspec.Struct):
+    shell: str = ""
+    shebang: msgspec.Raw = msgspec.Raw()
+
+
+_decode_shell = msgspec.json.Decoder(_ShellOptions).decode
 _decode_options = msgspec.json.Decoder(_HttpOptions).decode
 
 
@@ -67,7 +73,14 @@ def of_payload(handler: str, payload: bytes) -> Features:
 
 @functools.lru_cache(maxsize=16)
 def _of_shell(payload: bytes) -> Features:
-    return (SCRIPTS,) if _scripts.newer_key(payload) else ()
+    """Keep this in step with `newer_key` in the client's _scripts.py."""
+    try:
+        options = _decode_shell(payload)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return ()
+    rest = options.shell.split()[1:]
+    has_options = rest and ("/" not in rest[-1] or any(word[0] in "-+/" for word in rest))
+    return (SCRIPTS,) if options.shebang or has_options else ()
 
 
 @functools.lru_cache(maxsize=16)  # A job's waiting runs share a payload, which can be large.
@@ -96,7 +109,7 @@ def _needs_services_2(options: _HttpOptions) -> bool:
     )
 
 
-BY_HANDLER = {HTTP_HANDLER: _of_http, _scripts.HANDLER: _of_shell}
+BY_HANDLER = {HTTP_HANDLER: _of_http, SHELL_HANDLER: _of_shell}
 
 
 def required_by(run: Run, payload: bytes) -> Features:
