@@ -38,7 +38,7 @@ class UnheardScan:
         state = self._state
         for name in list(state.failed):
             job = self._covered(name)
-            if job and job.template.notify is None and last_failure(state, name):
+            if job and job.template.notify is None and last_failure(state, name, self._caller):
                 self._check_watched(job)
             yield
         for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
@@ -80,7 +80,7 @@ class UnheardScan:
                     f"tocsin worker notify --queue {queue}"
                 )
             self._add("no_sender", queue, f"notifications cannot be sent: {why}", fix, job)
-        if last_failure(self._state, job.name) or self._is_retrying(job):
+        if last_failure(self._state, job.name, self._caller) or self._is_retrying(job):
             message = f"notifications on queue {queue} are not being delivered"
             fix = "tocsin notification test NAME"
             self._add("delivery_failing", queue, message, fix, job)
