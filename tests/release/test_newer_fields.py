@@ -27,7 +27,7 @@ EXEMPT = {
     "it only shapes the answer to a read": """
         GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
         ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
-        GetDiagnosticsRequest.compare_states UpdateJobRequest.related
+        GetDiagnosticsRequest.compare_states UpdateJobRequest.related SearchJobsRequest.blocked
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
         ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query

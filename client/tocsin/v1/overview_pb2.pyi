@@ -503,6 +503,7 @@ class SearchJobsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    BLOCKED_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     query: _builtins.str
@@ -517,6 +518,8 @@ class SearchJobsRequest(_message.Message):
     """From the previous page."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    blocked: _builtins.bool
+    """Only jobs that have `stalls`. An older node ignores this field. Default: false."""
     def __init__(
         self,
         *,
@@ -527,10 +530,11 @@ class SearchJobsRequest(_message.Message):
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        blocked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "query", b"query", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "failing", b"failing", "filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "query", b"query", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -93,7 +93,8 @@ class Review:
         found += self._of_start(name, spec, before)
         found += (*_of_payload(written), *self._of_bare_names(name, written))
         has_shebangs = self.state.schema >= _scripts.SCHEMA or not self.knows_stored
-        found += script_review.warnings(spec, stored and stored.spec, has_shebangs=has_shebangs)
+        earlier = stored.spec if stored else None
+        found += script_review.warnings(spec, earlier, has_shebangs=has_shebangs)
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_waiting_runs(name, spec)
         if spec.notify is not None and self.knows_stored:

@@ -89,8 +89,15 @@ class OverviewService(ServiceBase):
         wanted = job_filter(request.filter, faults)
         size = admission.page_size(request.page_size, faults, default=50, most=100)
         faults.refuse_if_any()
-        failing = request.failing
-        parameters = "SearchJobs", request.parent, request.query, request.filter, str(failing)
+        failing, blocked = request.failing, ["blocked"] * request.blocked
+        parameters = (
+            "SearchJobs",
+            request.parent,
+            request.query,
+            request.filter,
+            str(failing),
+            *blocked,
+        )
         _, after = decode_token(request.page_token, *parameters) or (0, "")
         await self._fresh(request.stale_ok, context)
         state, clock, pace = self._replica.state, self._replica.clock, self._slices.begin()
@@ -105,6 +112,9 @@ class OverviewService(ServiceBase):
             for name in _candidates(state, batch, words, context.caller, failing=failing):
                 job = state.job(name)
                 if job is None or not (context.caller.sees(name) and wanted.matches(job, state)):
+                    continue
+                if blocked and not diagnosis.of(job):
+                    await pace.pause_if_expired()
                     continue
                 if len(response.matches) == size:
                     last = response.matches[-1].job.name

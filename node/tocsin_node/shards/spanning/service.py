@@ -82,7 +82,7 @@ _CALENDARS = Listing("calendars", _by_name, lambda r: ("ListCalendars", r.parent
 _MATCHES = Listing(
     "matches",
     lambda match: (0, match.job.name),
-    lambda r: ("SearchJobs", r.parent, r.query, r.filter, str(r.failing)),
+    lambda r: ("SearchJobs", r.parent, r.query, r.filter, str(r.failing), *["blocked"] * r.blocked),
     size_default=50,
     fills=False,
 )

@@ -43,11 +43,12 @@ async def search(view: View) -> Response:
         query=_FILTER_TERM.sub("", text),
         filter=" ".join(terms),
         failing=show == "failing",
+        blocked=show == "blocked",
         page_token=view.query("page"),
     )
     try:
-        found = await view.scan(request)
-        if any(match.job.active_run_count for match in found.matches):
+        found = await (view.get if request.blocked else view.scan)(request)
+        if not request.blocked and any(match.job.active_run_count for match in found.matches):
             groups = await list_stalls(view, request.parent)
             if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
                 found = await view.get(request)  # Only the leader knows the workers.
