@@ -64,7 +64,12 @@ def subscribe_to_all(s):
 def delete(s):
     busy = [each.subject.partition(" ")[0] for each in s.state.wide_active.values()]
     if job := s.state.job(s.pick("", *busy)) or s.some_job():
-        s.apply(c.DeleteJob(s.key(), job.name, s.pick(0, job.version), s.chance(0.9)))
+        is_new = s.state.schema >= c.EraseHistory.schema
+        version, cancels = s.pick(0, job.version), s.chance(0.9)
+        s.apply(c.DeleteJob(s.key(), job.name, version, cancels, is_new and s.chance(0.6)))
+        if is_new and s.chance(0.4):
+            name = s.pick(job.name, job.name.partition("/")[0] + "/")
+            s.apply(c.EraseHistory(s.key(), name))
 
 
 def pause(s, job=None):

@@ -156,6 +156,7 @@ BOUNDS = {
     "store.moves.HISTORY_MAX": Bound(1),
     "store.pruned_heap.STEP": Bound(2),
     "store.ranking._STALE_SPARE": Bound(0),
+    "store.removed.REMOVED_MAX": Bound(1),
     "store.requests.FLOORS_MAX": Bound(1),
     "store.requests.REQUESTS_DROPPED_MAX": Bound(1, "remember", "not self._drops_left"),
     "store.retention.NAMESPACES_MAX": Bound(1),

@@ -176,3 +176,5 @@ HANDLED_AFTER_RUNS = 9
 # A run from before an offboarding could start, take on newer work, and raise events for the next
 # team, who could not use its request id either.
 EARLIER_RUNS = 9
+# Every deletion of a job erased its archived runs, and only a removed policy erased definitions.
+KEEPS_ARCHIVED_RUNS = 9

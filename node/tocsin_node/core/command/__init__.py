@@ -67,6 +67,7 @@ from tocsin_node.core.command.jobs import (
     CreateJob,
     CreateJobs,
     DeleteJob,
+    EraseHistory,
     Fire,
     PauseJob,
     RaiseAlert,

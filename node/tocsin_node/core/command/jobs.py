@@ -64,6 +64,16 @@ class DeleteJob(Command, frozen=True, tag=4):
     name: str
     version: int  # the version that the job must have; 0 skips the check
     cancel_active: bool
+    keep_archived_runs: Annotated[bool, Since(9)] = False
+
+
+class EraseHistory(Command, frozen=True, tag=177):
+    """Erases the runs that a deleted job kept, or the history of `namespace/` if it has no jobs."""
+
+    schema: ClassVar[int] = 9
+
+    request: RequestKey
+    name: str
 
 
 class PauseJob(Command, frozen=True, tag=5):

@@ -59,6 +59,7 @@ from tocsin_node.core.rules import (
 )
 from tocsin_node.core.store.history import begin_ledger, end_version
 from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.runs import put_run, retire_run
 from tocsin_node.core.store.state import Edit, State
 
@@ -246,6 +247,10 @@ def delete_job(state: State, command: DeleteJob) -> Result:
     _put_version(
         state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms)
     )
+    if command.keep_archived_runs:
+        state.removed.add(Removed(job.name, job.uid, state.time_ms))
+    else:
+        state.removed.drop(job.name)
     state.pauses.pop(job.name, None)
     state.deadlines.pop(job.name, None)
     for name in names:

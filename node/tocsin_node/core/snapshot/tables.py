@@ -39,6 +39,7 @@ from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.jobs import put_copy
 from tocsin_node.core.store.last_runs import put_last_runs
+from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.runs import ENTER, shelve_runs
 from tocsin_node.core.store.shelves import runs_in
@@ -394,6 +395,12 @@ TABLES = (
         Offboarding,
         lambda state: state.access.offboarded.values(),
         lambda state, mark: state.access.put(mark),
+    ),
+    Table(
+        "removed",
+        Removed,
+        lambda state: state.removed.rows(state.removed.by_namespace),
+        lambda state, record: state.removed.put(record),
     ),
     Table(
         "used_keys",

@@ -61,6 +61,7 @@ from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.links import Links
 from tocsin_node.core.store.moves import Moves
 from tocsin_node.core.store.relay import Relay
+from tocsin_node.core.store.removed import RemovedJobs
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
@@ -190,6 +191,7 @@ class State:
         "pending",
         "queue_leases",
         "relay",
+        "removed",
         "reported",
         "requests",
         "reruns",
@@ -245,6 +247,7 @@ class State:
         self.versions = PastVersions()
         self.requests = Requests(on_names)
         self.retention = Retention()
+        self.removed = RemovedJobs()
         self.fences = Fences()
         self.access = Access()
         self.transfers = Transfers()

@@ -70,6 +70,7 @@ SECTIONS = {
     # reached. The target shard works that out from the runs that it receives.
     "released_finished": LOCAL,
     "released_outputs": LOCAL,
+    "removed": MOVED,
     "removed_logs": LOCAL,
     "reported": MOVED,
     "request_floors": MOVED,
@@ -191,6 +192,9 @@ FIELDS = {
     "relay.dropped": LOCAL,
     "relay.outbox": LOCAL,
     "relay.received": LOCAL,
+    "removed.by_namespace": MOVED,
+    "removed.change_count": LOCAL,
+    "removed.count": DERIVED,
     "reported": MOVED,
     "requests": MOVED,
     "requests.floor_ms": MOVED,  # the target keeps the higher of its own and the source's

@@ -163,6 +163,7 @@ class _Reader:
             state.fences.values(),
             lambda each: f"{fence_ties.fence_namespace(state, each)}/",
         )
+        yield from self._section("removed", list(state.removed.rows(self._namespaces)))
         yield from self._requests()
         yield from self._shared()
 

@@ -241,7 +241,7 @@ def _zones(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None
 INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
-    **dict.fromkeys(("gates", "halts", "incidents"), _plain),
+    **dict.fromkeys(("gates", "halts", "incidents", "removed"), _plain),
     **dict.fromkeys(("pause_times", "withheld"), _plain),
     **dict.fromkeys(("last_runs", "dropped_runs", "dismissed", "used_keys"), _plain),
     "evicted": _evicted,

@@ -203,6 +203,7 @@ def unplaced(state: State) -> set[str]:
     """The namespaces that have data but no ownership record, which only home can have."""
     found = {
         *state.jobs_by_namespace,
+        *state.removed.by_namespace,
         *map(namespace_of, state.calendars),
         *(name for kind, name in state.gates if kind is ScopeKind.NAMESPACE),
         *(fence_ties.fence_namespace(state, fence) for fence in state.fences.values()),

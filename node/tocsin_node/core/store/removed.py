@@ -1,0 +1,70 @@
+"""Records which history of deleted jobs the archive may serve. No other rule reads it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from tocsin_node.core.model import Record, namespace_of
+
+REMOVED_MAX = 100_000
+
+
+class Removed(Record, frozen=True):
+    """A deleted job that keeps its archived runs.
+
+    Under the name `namespace/`, it instead records that the history of the namespace's jobs with a
+    lower uid was erased.
+    """
+
+    name: str
+    uid: int
+    time_ms: int
+
+
+class RemovedJobs:
+    __slots__ = ("by_namespace", "change_count", "count")
+
+    def __init__(self) -> None:
+        self.by_namespace: dict[str, dict[str, tuple[Removed, ...]]] = {}  # oldest first
+        self.count = 0
+        self.change_count = 0  # lets the archive notice a change
+
+    def of(self, name: str) -> tuple[Removed, ...]:
+        return self.by_namespace.get(namespace_of(name), {}).get(name, ())
+
+    def keeps(self, job: str, uid: int) -> bool:
+        return any(each.uid == uid for each in self.of(job))
+
+    def rows(self, namespaces: Iterable[str]) -> Iterator[Removed]:
+        for namespace in namespaces:
+            yield from chain.from_iterable(list(self.by_namespace.get(namespace, {}).values()))
+
+    def put(self, record: Removed) -> None:
+        self._set(record.name, (*self.of(record.name), record))
+
+    def add(self, record: Removed) -> None:
+        """As `put`. At the bound, the namespace with the most names loses its oldest record."""
+        self.put(record)
+        if self.count > REMOVED_MAX:
+            _, largest = max((len(names), each) for each, names in self.by_namespace.items())
+            oldest = next(iter(self.by_namespace[largest]))
+            self._set(oldest, self.of(oldest)[1:])
+
+    def drop(self, name: str) -> None:
+        """Forgets a job, or everything in `namespace/`."""
+        if name.endswith("/"):
+            self.count -= sum(map(len, self.by_namespace.pop(namespace_of(name), {}).values()))
+            self.change_count += 1
+        elif self.of(name):
+            self._set(name, ())
+
+    def _set(self, name: str, records: tuple[Removed, ...]) -> None:
+        names = self.by_namespace.setdefault(namespace := namespace_of(name), {})
+        self.count += len(records) - len(names.get(name, ()))
+        self.change_count += 1
+        names[name] = records
+        if not records:
+            del names[name]
+            if not names:
+                del self.by_namespace[namespace]
