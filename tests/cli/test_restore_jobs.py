@@ -226,12 +226,16 @@ def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
     now = datetime.fromtimestamp(max(state.time_ms for state in states) // 1_000 + 1, UTC)
     # Some fixtures were written without the API, which has never accepted such an offset.
     invalid = {n for n, job in old.items() if any(e.offset_ms % 1_000 for e in job.spec.needs)}
+    # Nor has it accepted a timer that is more than 366 days ahead.
+    last_ms = (now + timedelta(days=366)).timestamp() * 1_000
+    runs = (run for state in states for run in state.runs.values() if run.is_for_later(last_ms))
+    too_far = {run.job.partition("/")[0] for run in runs}
     with Cluster.embedded(now=now) as cluster, cluster.sync_client() as client:
         site = Site(cluster, client)
         for namespace in sorted({name.partition("/")[0] for name in old}):
             restore = f"backup restore-jobs {file} --namespace {namespace} --yes"
             site(restore, int(any(name.startswith(f"{namespace}/") for name in invalid)))
-            site(f"{restore} --timers")
+            site(f"{restore} --timers", int(namespace in too_far))
         assert old
         assert {name: kept(job) for name, job in site.state.jobs.items()} == {
             name: kept(job) for name, job in old.items() if name not in invalid

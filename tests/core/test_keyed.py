@@ -200,3 +200,25 @@ def test_cancelling_a_key_keeps_a_retry_by_filter_from_its_run(m):
     )
     assert {run.state for run in m.runs()} == {RunState.PENDING}
     assert m.done(timer(m)).name != failed
+
+
+def test_a_skip_spares_a_timer_that_was_set_again_after_the_leader_chose_it(m):
+    names = tuple(m.done(timer(m, key=key, delay_ms=1)).name for key in "kl")
+    job = m.state.jobs[NAME]
+    seen = job.uid, job.version, job.mark_time_ms
+    m.done(c.PauseJob(m.request(), NAME, *seen, "", *planner.settle(job, m.now_ms, ()), hold=True))
+    m.done(timer(m, delay_ms=1))
+    m.now_ms += 1_000
+    m.done(c.CancelRuns(m.request(), names, "", is_skip=True))
+    assert [run.state for run in m.runs()] == [RunState.PENDING, RunState.CANCELLED]
+
+
+def test_used_keys_are_in_snapshots_and_become_unknown_when_they_are_erased(m):
+    m.done(cancel(m))
+    m.state = restore(snapshot(m.state))
+    assert m.refused(timer(m, is_restored=True, if_unknown=True)) is Reason.KEY_USED
+    m.now_ms += 31 * DAY_MS
+    m.done(replace(cancel(m), key="other"))
+    assert not m.state.used_keys[NAME].digests
+    assert m.refused(timer(m, is_restored=True)) is Reason.KEY_UNKNOWN
+    assert m.done(timer(m, is_restored=True, if_unknown=True)).origin.is_restored

@@ -169,6 +169,8 @@ class Shard(mixed_history.Shard):
             new = c.CreateJob(key, name, spec, *planner.first(name, spec, self.now_ms, calendars))
             if spec.start_paused and state.schema >= c.SkipHandled.schema and state.index % 2:
                 old = c.RestoredJob(self.now_ms - 1_234_567, 2, PauseCause.RESTORE, "restored")
+                if state.schema >= 9 and state.index % 4 == 1:
+                    old = replace(old, own_pause=(False, self.now_ms + 120_000))
                 return continued(state, new, old)
             return new
         times = {"anchor_time_ms": job.anchor_time_ms, "mark_time_ms": self.now_ms}

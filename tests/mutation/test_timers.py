@@ -8,7 +8,7 @@ from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.product_sim.test_timers import with_timers
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import jobs, keyed
+from tocsin_node.core.rules import holds, jobs, keyed
 
 MUTATIONS = (
     Mutation("nothing is replaced", keyed.replaceable, "run.stage.last_token", "True"),
@@ -22,6 +22,16 @@ MUTATIONS = (
         keyed.cancel_key,
         "checks.remember(state, request, subject)",
         "pass",
+    ),
+    Mutation("a hold lets new timers start", holds.is_held, "not is_for_now and", "False and"),
+    Mutation(
+        "a skip cancels new timers",
+        holds.outlasts_skip,
+        "or _is_set_during",
+        "or 0 and _is_set_during",
+    ),
+    Mutation(
+        "a cancelled key is retried", keyed.cancel_key, "known is None and state", "False and state"
     ),
 )
 

@@ -65,6 +65,7 @@ class History:
         holds = {name: pause.hold_index for name, pause in state.pauses.items()}
         # An entry in which a hold begins or ends counts as outside the hold.
         for life in self.jobs.values():
+            life.holds_timers = state.schema >= 9
             if life.hold_index != holds.get(life.name):
                 life.hold_index = 0
         for name, record in stored:
@@ -130,7 +131,14 @@ class History:
         before, run.shown = run.shown, shown
         run.life.changed_index = self.index
         if shown.origin.key and shown.payload != before.payload and self._replace(run):
+            self._set_again(run, is_for_now=not run.request.delay)
             return
+        if shown.due_time_ms != before.due_time_ms:
+            self._set_again(run, is_for_now=False)
+        elif shown.origin.set_index != before.origin.set_index:
+            # A trigger kept it, or a request moved it to the time that it had.
+            assert self.asked(run.name, "trigger", "reschedule_run"), f"nobody set {run} again"
+            self._set_again(run, is_for_now=shown.origin.is_for_now)
         was_ended = str(before.state) in ENDS
         if shown.hand_retry_count != before.hand_retry_count or (
             was_ended and run.state not in ENDS
@@ -159,6 +167,10 @@ class History:
             self._tell("cancelled", run, shown.reason, before)
         if run.state in ENDS and not was_ended:
             self._end(run)
+
+    def _set_again(self, run, *, is_for_now):
+        if run.life.holds_timers:
+            run.set_index, run.is_set_for_now = self.index, is_for_now
 
     def _replace(self, run):
         """Gives a keyed run the trigger whose payload it has. False if that is its own trigger."""

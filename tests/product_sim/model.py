@@ -25,6 +25,7 @@ class Life:
         self.paused = self.deleted = False
         self.pause_ends = set()  # every `until` that its pauses have had
         self.hold_index = 0  # of the entry that began the hold
+        self.holds_timers = False  # the cluster's schema allows it
         self.create_index = self.changed_index = index
 
     def undecided(self, until_ms):
@@ -52,6 +53,8 @@ class Run:
         self.request = None  # the trigger or backfill that created it
         self.was_assigned = False
         self.is_stopped = False  # a parent, by `stop_on_failure`
+        self.set_index = 0  # of the entry in which a request set this existing run again
+        self.is_set_for_now = False  # that request was a trigger for now
         self.lapsed = False  # it missed its start deadline
         self.create_index = self.queue_index = shown.create_index  # the latter moves with a retry
 
@@ -90,8 +93,14 @@ class Run:
 
     @property
     def is_held(self):
-        """pausing.md: a hold stops all runs but those that are triggered during it."""
-        since = self.life.hold_index
-        return bool(since) and not (
-            self.root.cause == "TRIGGER" and self.root.create_index >= since
-        )
+        """pausing.md: a hold stops all runs but those that are triggered for now during it."""
+        root = self.root
+        is_timer = root.shown.due_time_ms > root.shown.create_time_ms
+        is_timer = not root.is_set_for_now if root.set_index else is_timer
+        is_exempt = self.is_set_during_hold and not (is_timer and self.life.holds_timers)
+        return bool(self.life.hold_index) and not is_exempt
+
+    @property
+    def is_set_during_hold(self):
+        root, since = self.root, self.life.hold_index
+        return root.cause == "TRIGGER" and 0 < since <= (root.set_index or root.create_index)

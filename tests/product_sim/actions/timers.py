@@ -29,6 +29,17 @@ async def cancel_timers(sim, job):
     await sim.user_of(job).cancel_by_key(job, sim.rng.sample(KEYS, 2))
 
 
+async def set_timers_during_hold(sim, job):
+    await sim.user_of(job).pause_job(job, hold=True)
+    await set_timers(sim, job)
+    await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.7)
+
+
+async def retry_after_cancelling(sim, job):
+    await cancel_timers(sim, job)
+    await sim.user_of(job).retry_matching("*", job, current_definition=False)
+
+
 async def get_timer(sim, job):
     await sim.user_of(job).get_by_key(job, sim.rng.choice(KEYS))
 
@@ -52,4 +63,7 @@ async def repeat_a_call(sim, job):
     )
 
 
-ACTIONS = (set_timers, set_timers, set_timers, cancel_timers, get_timer, repeat_a_call)
+ACTIONS = (
+    *(set_timers, set_timers, set_timers, set_timers_during_hold),
+    *(cancel_timers, retry_after_cancelling, get_timer, repeat_a_call),
+)

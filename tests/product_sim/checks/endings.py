@@ -137,6 +137,10 @@ class Cancellations(Check):
 
     def _is_skipped(self, run, before):
         """pausing.md: `resume --skip` cancels held runs. Running attempts continue."""
+        if run.is_set_during_hold or (
+            run.root.shown.origin.is_deferred and run.root.shown.due_time_ms > self.history.time_ms
+        ):
+            return False
         asked = self.history.asked(run.name, "resume_job")
         is_asked = any(each.skip and each.name == run.life.name for each in asked)
         return is_asked and not run.is_running

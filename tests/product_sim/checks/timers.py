@@ -23,6 +23,8 @@ class Timers(Check):
         self._effects = {}  # by trigger: its run's name, and whether it replaced that run
         self._allowed = {}  # by open request: the answers that were true at some time during it
         self._doomed = {}  # by open cancellation: the runs that it has yet to cancel
+        self._named = {}  # by open cancellation: the newest runs of its keys
+        self._withdrawn = set()  # the runs whose keys were cancelled
         sim.timer_counts = self._counts = Counter()
 
     def sent(self, request):
@@ -31,6 +33,8 @@ class Timers(Check):
             self._doomed[request] = {
                 run for run in runs if not (run.shown.end_index or run.shown.cancel_requested)
             }
+            newest = (run for run in self._newest.values() if run.life.holds_timers)
+            self._named[request] = [run for run in newest if cancels(request, run)]
         elif getattr(request, "key", None):
             self._allowed[request] = set()
             self._note_answers()
@@ -67,9 +71,11 @@ class Timers(Check):
             runs.discard(run)
 
     def retried(self, run, before, previous_definition):
-        if before.end_index and (place := _place(run)) and self._newest.get(place) is not run:
+        is_superseded = (place := _place(run)) and self._newest.get(place) is not run
+        if before.end_index and (is_superseded or run in self._withdrawn):
             asked = self.history.asked(run.name, "retry_runs")
-            assert any(run.name in each.names for each in asked), f"{run} was superseded"
+            why = "was superseded" if is_superseded else "has a cancelled key"
+            assert any(run.name in each.names for each in asked), f"{run} {why}"
 
     def evicted(self, run):
         if self._newest.get(_place(run)) is run:
@@ -79,7 +85,7 @@ class Timers(Check):
 
     def answered(self, request):
         allowed, doomed = self._allowed.pop(request, None), self._doomed.pop(request, None)
-        reply, error = request.reply, request.error
+        reply, error, named = request.reply, request.error, self._named.pop(request, ())
         if allowed is None and doomed is None:
             return
         if request.method == "get_by_key":
@@ -92,6 +98,7 @@ class Timers(Check):
             self.history.keyed_writes.append(request)
             if request.method == "cancel_by_key":
                 assert not doomed, f"{doomed} were not cancelled"
+                self._withdrawn.update(named)
             elif reply.kept:
                 assert request.keep_existing, f"{reply.name} was kept"
                 assert reply.name in allowed, f"{reply.name} was not waiting"
