@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tests.support.bounds import lowered
 from tests.support.machine import NAME, Machine
 from tocsin_node.archive import reading, removing, spans, writing
-from tocsin_node.archive.database import FORMAT, Database
+from tocsin_node.archive.database import FORMAT, UNDECIDED, Database
 from tocsin_node.archive.records import (
     Batch,
     Cursor,
@@ -26,6 +26,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import AttemptOutcome
+from tocsin_node.core.store.removed import Removed
 
 FED, IMPORTED = Source(), Source(is_imported=True)
 NO_LIMIT = 2**40
@@ -75,6 +76,9 @@ def delete(m, job=NAME):
 def write(file, *batches, oldest_ms=0, size_bytes=NO_LIMIT):
     for batch in batches:
         file.run(writing.write, batch)
+    gone = file.run(removing.gone_jobs, UNDECIDED, Removed("", 0, -1))
+    while gone:
+        gone = file.run(removing.sweep, gone)
     while file.run(removing.trim, oldest_ms, size_bytes):
         pass
 

@@ -91,6 +91,7 @@ DESTRUCTIVE = {
 TESTED_APART = {
     "dev": "test_dev_counts_for_a_job_that_left_its_files",
     "worker run": "test_a_sync_to_a_dev_node_counts_the_timers_that_it_cancels",
+    "EraseHistory": "test_erasing_a_namespaces_history_takes_what_was_counted",
     "job trigger": "test_a_trigger_says_that_it_replaced_a_timer",
     "cluster resume": "tests/cli/test_skip_until.py",
     "SkipHandled": "tests/cli/test_skip_until.py",
@@ -233,6 +234,17 @@ async def test_other_removals_take_no_timer_failed_run_or_archived_run(site, com
         site.tocsin(line, "name: red/days\n")
     assert line.startswith(command)
     assert await effect(site, before) == (0, 0, 0)
+
+
+async def test_erasing_a_namespaces_history_takes_what_was_counted(site):
+    for name in await site.names():
+        await site.client.delete_job(
+            f"red/{name}", cancel_active_runs=True, keep_archived_runs=True
+        )
+    before = await site.census()
+    plan = (await site.client.count_losses(["red/"]))["red/"]
+    assert await site.client.erase_history("red")
+    assert reported(losses_json(plan)) == await effect(site, before) == (0, 0, 23)
 
 
 async def test_a_trigger_says_that_it_replaced_a_timer(site):

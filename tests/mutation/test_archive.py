@@ -4,14 +4,15 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.archived import play_sharded
-from tocsin_node.archive import reading, removing, writing
+from tocsin_node.archive import reading, writing
 from tocsin_node.archive.upkeep import Upkeep
 
 SEEDS = seeds(play_sharded, 30)
 
 MUTATIONS = (
     Mutation("a replay doubles runs", writing._add_runs, "zip(repeated)", "()", noticed_by=SEEDS),
-    Mutation("deleted runs stay", removing.trim, "_sweep(sql) or ", "", noticed_by=SEEDS),
+    Mutation("deleted runs stay", Upkeep._fate, "else SWEPT", "else KEPT", noticed_by=SEEDS),
+    Mutation("pruned runs are erased", Upkeep._fate, "KEPT if", "SWEPT if", noticed_by=SEEDS),
     Mutation(
         "a refill stops after one page", reading.page, "if is_cut:", "if False:", noticed_by=SEEDS
     ),

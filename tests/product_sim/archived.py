@@ -30,7 +30,7 @@ SETTLES_WITHIN = 6.0
 def play_sharded(seed):
     """Returns what was compared. n3 loses nothing, so no gap may be left."""
     sim = _Sharded(seed, (), False)
-    sim.actions += [jobs.recreate, jobs.edit, runs.retry]
+    sim.actions += [jobs.recreate, _prune, _prune, jobs.edit, runs.retry]
     with cluster.stand_ins(sim), _Archives(sim).installed():
         return sim.play().archives.counts
 
@@ -40,6 +40,12 @@ def play_long(seed):
     sim = _Long(seed, (), False)
     with lowered(long.OTHER_BOUNDS), _Archives(sim, ("90d", "900d")[seed % 2]).installed():
         return sim.play().archives.counts
+
+
+@jobs.uses("after", "needs")
+async def _prune(sim, job):
+    await sim.user_of(job).delete_job(job, cancel_active_runs=True, keep_archived_runs=True)
+    await jobs._store(sim, [job])
 
 
 class _Sharded(busy.Simulation):
@@ -150,7 +156,8 @@ class _Archives:
             return sum(time_ms <= run.end_time_ms for time_ms in restores_ms)
 
         def is_live(run):
-            return (job := state.job(run.job)) is not None and job.uid == run.uid
+            is_kept = state.removed.keeps(run.job, run.uid)
+            return is_kept or ((job := state.job(run.job)) is not None and job.uid == run.uid)
 
         def removes(deletion, run):
             """A deletion also takes the runs that end after it, until a restore undoes it."""
@@ -174,7 +181,9 @@ class _Archives:
                 deletions = (each for each in self._versions[run.job].values() if each.deleted)
                 if site.team_of(run.job) != team:
                     continue
-                if not is_live(run) or any(removes(each, run) for each in deletions):
+                is_kept = state.removed.keeps(run.job, run.uid)
+                self.counts["kept"] += is_kept
+                if not is_kept and (not is_live(run) or any(removes(d, run) for d in deletions)):
                     self.counts["deleted"] += 1
                 elif _covers(coverage.runs_since_ms, coverage.gaps, run.end_time_ms):
                     assert found.get((*key, era(run))) == run, f"{where}: {run} is missing"

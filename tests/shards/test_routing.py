@@ -45,7 +45,7 @@ def test_a_method_of_an_owner_can_name_a_namespace():
     for method in METHODS.values():
         if method.scope is Scope.OWNER:
             assert method.subject or method.permission.namespaces is not unnamed, method.name
-        if method.name.partition("/")[2] in ("ListJobsAsOf", "SkipHandled", "CountLosses"):
+        if method.name.endswith(("ListJobsAsOf", "SkipHandled", "CountLosses", "EraseHistory")):
             continue  # They refuse an empty parent, so they always name one namespace.
         if "parent" in RPCS[method.name.partition("/")[2]].input_type.fields_by_name:
             assert method.scope is Scope.SPANS or "Access" in method.name, method.name

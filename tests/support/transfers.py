@@ -174,6 +174,8 @@ def view(state, namespace):
         },
         "evicted": own(state.retention.evicted),
         "halts": own(state.transfers.halts),
+        "removed": list(state.removed.rows([namespace])),
+        "used_keys": own(state.used_keys),
         "incidents": state.incidents.within(namespace),
         **{
             name: own(getattr(state, name))

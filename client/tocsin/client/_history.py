@@ -11,6 +11,7 @@ from tocsin import _convert
 from tocsin._convert.job import from_job_change
 from tocsin._convert.reader import read, read_optional
 from tocsin._items import items
+from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._later import needing_release
 from tocsin.client._names import to_name
@@ -60,6 +61,31 @@ class HistoryCalls(ServiceCalls):
         with needing_release("0.5.0", "read past definitions", ""):
             pages = self._pages(lambda s: s.jobs.ListJobsAsOf, request)
             return [_convert.from_job(job) async for page in pages for job in page.jobs]
+
+    async def erase_history(
+        self, namespace: str, *, validate_only: bool = False, request_id: str | None = None
+    ) -> bool:
+        """Erases the archived runs and definitions of a namespace that has no jobs. For admins.
+
+        Returns:
+            Whether the archive may have held any. With `validate_only`, nothing is erased.
+
+        Raises:
+            AlreadyExists: The namespace has a job.
+            FailedPrecondition: The `reason` is `SCHEMA_TOO_OLD` before command schema 9.
+
+        Example:
+            >>> client.erase_history("billing")
+            False
+        """
+        request = job_pb2.EraseHistoryRequest(
+            parent=namespace, validate_only=validate_only, request_id=request_id_or_new(request_id)
+        )
+        with needing_release("0.6.0", "erase a namespace's history", request.request_id):
+            response = await self._pool.call(
+                lambda s: s.jobs.EraseHistory, request, within=self.timeout
+            )
+        return bool(response.has_history)
 
     async def count_losses(
         self,

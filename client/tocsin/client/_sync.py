@@ -185,6 +185,7 @@ class Client:
     trigger = _blocking(AsyncClient.trigger, _run_handle)
     trigger_many = _blocking(AsyncClient.trigger_many, _run_handles)
     job_history = _blocking(AsyncClient.job_history)
+    erase_history = _blocking(AsyncClient.erase_history)
     count_losses = _blocking(AsyncClient.count_losses)
     jobs_as_of = _blocking(AsyncClient.jobs_as_of)
     preview = _blocking(AsyncClient.preview)

@@ -2149,6 +2149,56 @@ class DeleteJobResponse(_message.Message):
 Global___DeleteJobResponse: _TypeAlias = DeleteJobResponse  # noqa: Y015
 
 @_typing.final
+class EraseHistoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """Required. A namespace."""
+    validate_only: _builtins.bool
+    """Change nothing, and do not check whether the namespace has jobs."""
+    request_id: _builtins.str
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        validate_only: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EraseHistoryRequest: _TypeAlias = EraseHistoryRequest  # noqa: Y015
+
+@_typing.final
+class EraseHistoryResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HAS_HISTORY_FIELD_NUMBER: _builtins.int
+    has_history: _builtins.bool
+    """Whether the archive may have held any history of the namespace before the call."""
+    def __init__(
+        self,
+        *,
+        has_history: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_history", b"has_history"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EraseHistoryResponse: _TypeAlias = EraseHistoryResponse  # noqa: Y015
+
+@_typing.final
 class CountLossesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -76,6 +76,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.CountLossesRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.CountLossesResponse.FromString,
                 _registered_method=True)
+        self.EraseHistory = channel.unary_unary(
+                '/tocsin.v1.JobService/EraseHistory',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.EraseHistoryRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.EraseHistoryResponse.FromString,
+                _registered_method=True)
         self.PauseJob = channel.unary_unary(
                 '/tocsin.v1.JobService/PauseJob',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.PauseJobRequest.SerializeToString,
@@ -245,6 +250,14 @@ class JobServiceServicer(object):
     def CountLosses(self, request, context):
         """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
         runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseHistory(self, request, context):
+        """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
+        were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -456,6 +469,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.CountLosses,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.CountLossesRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.CountLossesResponse.SerializeToString,
+            ),
+            'EraseHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseHistory,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.EraseHistoryRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.EraseHistoryResponse.SerializeToString,
             ),
             'PauseJob': grpc.unary_unary_rpc_method_handler(
                     servicer.PauseJob,
@@ -781,6 +799,33 @@ class JobService(object):
             '/tocsin.v1.JobService/CountLosses',
             tocsin_dot_v1_dot_job__pb2.CountLossesRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.CountLossesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/EraseHistory',
+            tocsin_dot_v1_dot_job__pb2.EraseHistoryRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.EraseHistoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -63,6 +63,10 @@ class JobServiceStub:
     """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
     runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
     """
+    EraseHistory: _grpc.UnaryUnaryMultiCallable[_job_pb2.EraseHistoryRequest, _job_pb2.EraseHistoryResponse]
+    """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
+    were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
+    """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
     `hold` is set.
@@ -170,6 +174,10 @@ class JobServiceAsyncStub(JobServiceStub):
     CountLosses: _aio.UnaryUnaryMultiCallable[_job_pb2.CountLossesRequest, _job_pb2.CountLossesResponse]  # type: ignore[assignment]
     """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
     runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+    """
+    EraseHistory: _aio.UnaryUnaryMultiCallable[_job_pb2.EraseHistoryRequest, _job_pb2.EraseHistoryResponse]  # type: ignore[assignment]
+    """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
+    were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
     """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
@@ -323,6 +331,16 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.CountLossesResponse, _abc.Awaitable[_job_pb2.CountLossesResponse]]:
         """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
         runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+        """
+
+    @_abc_1.abstractmethod
+    def EraseHistory(
+        self,
+        request: _job_pb2.EraseHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.EraseHistoryResponse, _abc.Awaitable[_job_pb2.EraseHistoryResponse]]:
+        """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
+        were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
         """
 
     @_abc_1.abstractmethod

@@ -20,6 +20,8 @@ from tocsin_node.archive.records import TimedOut, Unavailable
 
 FORMAT = 1
 LOCK_WAIT_S = 20.0
+# The values of `gone.is_swept`. 0.5.0 lacks the last, which is not written before schema 9.
+UNDECIDED, SWEPT, KEPT = range(3)
 
 _T = TypeVar("_T")
 _FILE = re.compile(r"archive-([0-9]{1,9})\.db")
@@ -62,7 +64,7 @@ CREATE INDEX definitions_by_time ON definitions (time_ms, namespace);
 CREATE INDEX definitions_by_end ON definitions (replaced_ms) WHERE replaced_ms NOTNULL;
 CREATE INDEX definitions_to_evict ON definitions (namespace, replaced_ms) WHERE replaced_ms NOTNULL;
 
--- Deleted jobs. Their runs are swept and refused, unless a later restore brought them back.
+-- Deleted jobs. Once swept, their runs are refused, unless a later restore brought them back.
 CREATE TABLE gone (job, uid, time_ms, is_swept, PRIMARY KEY (job, uid)) WITHOUT ROWID;
 CREATE INDEX gone_by_time ON gone (is_swept, time_ms);
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import sqlite3
 
+from msgspec.structs import astuple
+
 from tocsin_node.archive import reading
-from tocsin_node.archive.database import LOCK_WAIT_S, Database
+from tocsin_node.archive.database import KEPT, LOCK_WAIT_S, Database
 from tocsin_node.archive.records import Floor
 from tocsin_node.archive.writing import mark_gone, raise_floor
 from tocsin_node.core.sharding import HOME
+from tocsin_node.core.store.removed import Removed
 
 STEP_ROWS = 6_000  # as many as a batch of the feed can have, since the two take turns
 EVICTED_SHARE = 0.02  # of the largest namespace, before the sizes are compared again
@@ -27,7 +30,7 @@ def leave_other_cluster(database: Database, incarnation: str) -> None:
 def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:
     """Does one step, and returns whether another is needed."""
     with database.transaction() as sql:
-        if _sweep(sql) or _expire(sql, oldest_ms):
+        if _expire(sql, oldest_ms):
             return True
         left = STEP_ROWS
         while _is_over(database, size_bytes) and (count := _evict(sql)):
@@ -56,20 +59,41 @@ def compact(database: Database) -> None:
         database.sql.execute(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1_000:.0f}")
 
 
-def _sweep(sql: sqlite3.Connection) -> bool:
+def gone_jobs(database: Database, status: int, after: Removed) -> list[Removed]:
+    """The next deleted jobs that have a value of `is_swept`."""
+    rows = database.sql.execute(
+        "SELECT job, uid, time_ms FROM gone INDEXED BY gone_by_time WHERE is_swept = ? "
+        "AND (time_ms, job, uid) > (?, ?, ?) ORDER BY time_ms, job, uid LIMIT ?",
+        (status, after.time_ms, after.name, after.uid, STEP_ROWS),
+    )
+    return [Removed(*row) for row in rows]
+
+
+def keep(database: Database, jobs: list[Removed]) -> None:
+    with database.transaction() as sql:
+        sql.executemany(
+            "INSERT INTO gone VALUES (?, ?, ?, ?4) "
+            "ON CONFLICT (job, uid) DO UPDATE SET is_swept = ?4 WHERE is_swept != ?4",
+            ((job.name, job.uid, job.time_ms, KEPT) for job in jobs),
+        )
+
+
+def sweep(database: Database, jobs: list[Removed]) -> list[Removed]:
+    """Removes some runs of deleted jobs, and returns the jobs that may have more."""
     left = STEP_ROWS
-    jobs = sql.execute("SELECT job, uid, time_ms FROM gone WHERE is_swept = 0 LIMIT ?", (left,))
-    for job, uid, time_ms in jobs.fetchall():
-        left -= sql.execute(
-            "DELETE FROM runs WHERE rowid IN "
-            "(SELECT rowid FROM runs WHERE job = ? AND uid = ? AND restore_ms <= ? LIMIT ?)",
-            (job, uid, time_ms, left),
-        ).rowcount
-        if not left:
-            break
-        sql.execute("UPDATE gone SET is_swept = 1 WHERE job = ? AND uid = ?", (job, uid))
-        left -= 1
-    return left < STEP_ROWS
+    with database.transaction() as sql:
+        for at, job in enumerate(jobs):
+            left -= sql.execute(
+                "DELETE FROM runs WHERE rowid IN "
+                "(SELECT rowid FROM runs WHERE job = ? AND uid = ? AND restore_ms <= ? LIMIT ?)",
+                (job.name, job.uid, job.time_ms, left),
+            ).rowcount
+            if not left:
+                return jobs[at:]
+            sql.execute(
+                "UPDATE gone SET is_swept = 1 WHERE (job, uid, time_ms) = (?, ?, ?)", astuple(job)
+            )
+    return []
 
 
 def _expire(sql: sqlite3.Connection, oldest_ms: int) -> bool:
@@ -147,7 +171,24 @@ def offboard(database: Database, namespace: str, time_ms: int, skew_ms: int) -> 
         kept = f"{old} AND (replaced_ms ISNULL OR {column} > ?) LIMIT 1"
         if database.value(kept, *bounds, time_ms + skew_ms):
             return False
-        step = f"DELETE FROM definitions WHERE rowid IN ({old} LIMIT {STEP_ROWS})"  # noqa: S608
-        if count := sql.execute(step, bounds).rowcount:
-            raise_floor(sql, Floor("definitions", namespace, time_ms))
-        return count == STEP_ROWS
+        return _purge(sql, old, bounds, Floor("definitions", namespace, time_ms))
+
+
+def erase(database: Database, erasure: Removed) -> bool:
+    """Removes the definitions of a namespace's earlier jobs. True if more may be left.
+
+    One that the file regards as current stays until `end_jobs` has noted that its job is gone.
+    """
+    old = "SELECT rowid FROM definitions WHERE job > ? AND job < ? AND uid < ?"
+    namespace = erasure.name.removesuffix("/")
+    bounds = erasure.name, f"{namespace}0", erasure.uid
+    floor = Floor("definitions", namespace, erasure.time_ms)
+    with database.transaction() as sql:
+        return _purge(sql, f"{old} AND +replaced_ms NOTNULL", bounds, floor)
+
+
+def _purge(sql: sqlite3.Connection, rows: str, values: tuple[str, str, int], floor: Floor) -> bool:
+    step = f"DELETE FROM definitions WHERE rowid IN ({rows} LIMIT {STEP_ROWS})"  # noqa: S608
+    if count := sql.execute(step, values).rowcount:
+        raise_floor(sql, floor)
+    return count == STEP_ROWS

@@ -6,17 +6,19 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from itertools import product
+from itertools import islice, product
 from typing import Protocol
 
 from msgspec.structs import replace
 
 from tocsin_node.archive import feed, removing, spans, writing
 from tocsin_node.archive.archive import Archive
+from tocsin_node.archive.database import KEPT, SWEPT, UNDECIDED
 from tocsin_node.archive.records import Batch, Contents, Cursor, Damage, Page, Span, Unavailable
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.sharding import HOME
+from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import Edit
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -49,6 +51,7 @@ class Upkeep:
         # The elapsed times at which these are next due.
         self._ask_ms = self._compare_ms = self._compact_ms = 0
         self._offboarded: dict[str, Offboarding] = {}  # the marks that have been applied
+        self._removed: object = None  # identifies the contents of `state.removed` that were applied
         self._imports_again = False
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -72,6 +75,7 @@ class Upkeep:
     async def _trim(self) -> None:
         archive, limits = self._archive, self._replica.config.archive
         await archive.refresh()
+        await self._apply_deletions()
         while await archive.change(removing.trim, self._oldest_ms(), limits.size_bytes):
             pass
         marks, done = self._replica.state.access.offboarded, self._offboarded
@@ -106,7 +110,49 @@ class Upkeep:
                     log.debug("cannot refill the archive from %s: %s", member, error)
         if now_ms >= self._compare_ms and await self._archive.flush(PAUSE_S):
             await self._end_missing_jobs()
-            self._compare_ms, self._offboarded = now_ms + COMPARE_EVERY_MS, {}
+            self._compare_ms, self._offboarded, self._removed = now_ms + COMPARE_EVERY_MS, {}, None
+
+    async def _apply_deletions(self) -> None:
+        """Keeps or removes the history of each deleted job, as the replicated state decides."""
+        archive, removed = self._archive, self._replica.state.removed
+        await self._sweep(UNDECIDED)
+        if (removed, removed.change_count) == self._removed or not await archive.flush(PAUSE_S):
+            return
+        self._removed = removed, removed.change_count
+        try:
+            records = removed.rows(list(removed.by_namespace))
+            while part := list(islice(records, removing.STEP_ROWS)):
+                # The file may have a job's runs without its deletion, and must know it to erase it.
+                await archive.change(removing.keep, [r for r in part if not r.name.endswith("/")])
+                for erasure in (each for each in part if each.name.endswith("/")):
+                    while await archive.change(removing.erase, erasure):
+                        pass
+            await self._sweep(KEPT)
+        except Unavailable:
+            self._removed = None
+            raise
+
+    async def _sweep(self, status: int) -> None:
+        archive, after = self._archive, Removed("", 0, -1)
+        while jobs := await archive.change(removing.gone_jobs, status, after):
+            fates: dict[int, list[Removed]] = {UNDECIDED: [], SWEPT: [], KEPT: []}
+            async for part in TimeSlice(self._replica.clock).parts(jobs):
+                for job in part:
+                    fates[self._fate(job)].append(job)
+            if status != KEPT and fates[KEPT]:
+                await archive.change(removing.keep, fates[KEPT])
+            after, left = jobs[-1], fates[SWEPT]
+            while left:
+                left = await archive.change(removing.sweep, left)
+
+    def _fate(self, gone: Removed) -> int:
+        """Only the owner decides, once it has applied the deletion. The file can be ahead of it."""
+        state = self._replica.state
+        if not state.sharding.owns(namespace_of(gone.name)) or state.time_ms < gone.time_ms:
+            return UNDECIDED
+        if (job := state.job(gone.name)) is not None and job.uid == gone.uid:
+            return UNDECIDED  # This is so until the deletion is applied, or if a restore undid it.
+        return KEPT if state.removed.keeps(gone.name, gone.uid) else SWEPT
 
     def _oldest_ms(self) -> int:
         """The age limit. Without a leader it stands still, since this host's clock may be wrong."""

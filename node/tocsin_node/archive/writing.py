@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from tocsin_node.archive import reading, spans
-from tocsin_node.archive.database import Database
+from tocsin_node.archive.database import SWEPT, Database
 from tocsin_node.archive.records import (
     Batch,
     Damage,
@@ -114,7 +114,8 @@ def mark_gone(sql: sqlite3.Connection, job: str, uid: int, time_ms: int) -> None
 def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
     runs, restore_ms = list(map(_decode_run, group.records)), group.source.restore_ms
     source = group.source.shard, restore_ms, int(group.source.is_imported)
-    deleted = _among(sql, "SELECT job, uid, time_ms FROM gone WHERE job", [r.job for r in runs])
+    swept = f"SELECT job, uid, time_ms FROM gone WHERE +is_swept = {SWEPT} AND job"  # noqa: S608
+    deleted = _among(sql, swept, [run.job for run in runs])
     gone = {(job, uid) for job, uid, time_ms in deleted if time_ms >= restore_ms}
     names = [run.name for run in runs]
     repeated = {name for (name,) in _among(sql, "SELECT name FROM runs WHERE name", names)}

@@ -103,6 +103,7 @@ _ROWS = (
     Method("JobService/ListJobsAsOf", Effect.READ, Route.LEADER, p.viewer(p.of_parent)),
     Method("JobService/DeleteJob", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
     Method("JobService/CountLosses", Effect.READ, Route.LEADER, p.operator(p.of_parent)),
+    Method("JobService/EraseHistory", Effect.WRITE, Route.LEADER, p.ADMIN, subject=p.of_parent),
     Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),

@@ -38,6 +38,7 @@ ALLOWED = {
         ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards ListMoves PlanBalance",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
+            EraseHistory
             SkipHandled RemoveHost TrustClock PreviewTzdata ApplyTzdata PlanAccess FinalizeUpgrade
             ListAccessEvents AddMember RemoveMember ListSessions EndSessions
             AddShard RemoveShard MoveNamespaces AbortMove""",

@@ -15,6 +15,7 @@ from tocsin_node.service._filters import RunFilter, full_job_name, instant_ms
 
 END = "\x7f"  # sorts after every character of a name
 LATEST = 2**62
+AMONG_UIDS = "uid IN (SELECT value FROM json_each(?))"
 
 _TIME_COLUMNS = {"created": "create_ms", "ended": "end_ms", "nominal": "nominal_ms"}
 
@@ -43,7 +44,7 @@ def select(state: State, parent: Parent, wanted: RunFilter) -> Selection | None:
     equal = {term.key: term.value for term in wanted.terms if term.operator == "="}
     job = parent.job or full_job_name(equal.get("job", ""))
     only = namespace_of(job) or parent.namespace or equal.get("namespace")
-    known = [only] if only else state.jobs_by_namespace
+    known = [only] if only else {*state.jobs_by_namespace, *state.removed.by_namespace}
     namespaces = [each for each in known if parent.holds(job or f"{each}/")]
     if not namespaces or equal.get("state", RunState.FAILED) not in FINAL_STATES:
         return None
@@ -55,10 +56,10 @@ def select(state: State, parent: Parent, wanted: RunFilter) -> Selection | None:
     if wanted.key:
         found.add("key = ? AND key != ''", wanted.key)
     if job:
-        if (live := state.job(job)) is None:
+        if not (uids := uids_of(state, job)):
             return None
         found.index = "runs_by_key" if wanted.key else "runs_by_job"
-        found.add("job = ? AND uid = ?", job, live.uid)
+        found.add(f"job = ? AND {AMONG_UIDS}", job, json.dumps(uids))
     if equal.get("state", RunState.SUCCEEDED) != RunState.SUCCEEDED and not (job and wanted.key):
         found.index = "runs_unsuccessful"
         found.add("state != 'SUCCEEDED'")
@@ -69,6 +70,12 @@ def select(state: State, parent: Parent, wanted: RunFilter) -> Selection | None:
         if term.key in _TIME_COLUMNS and (time_ms := instant_ms(term.value)) is not None:
             _bound(found, term.key, time_ms, is_upper=term.operator.startswith("<"))
     return found
+
+
+def uids_of(state: State, job: str) -> list[int]:
+    """The jobs of this name whose archived runs can be read."""
+    live = state.job(job)
+    return [each.uid for each in (*state.removed.of(job), live) if each is not None]
 
 
 def _bound(found: Selection, key: str, time_ms: int, *, is_upper: bool) -> None:

@@ -131,9 +131,10 @@ class Reading:
             message += f" (history reaches back to {_start_text(since_ms)})"
         return RequestError(reason, message, detail=detail)
 
-    def is_live(self, job: str, uid: int) -> bool:
-        """Whether this shard has the job, and not just a later one of the same name."""
-        return (found := self.state.job(job)) is not None and found.uid == uid
+    def has_runs(self, job: str, uid: int) -> bool:
+        """Whether this shard has the job, not just a later one of its name, or kept its runs."""
+        is_live = (found := self.state.job(job)) is not None and found.uid == uid
+        return is_live or self.state.removed.keeps(job, uid)
 
     def owned_since_ms(self, name: str) -> int:
         """History up to this time belongs to an earlier owner of the namespace. 0 for an admin."""

@@ -1,7 +1,7 @@
 """Finds and lists archived runs.
 
-A row counts only while its job is live in this shard, so deleted jobs stay deleted and no two
-shards return the same run. A run in memory takes precedence over its row.
+A row counts only while this shard has its job or has kept its runs, so erased runs stay erased and
+no two shards return the same run. A run in memory takes precedence over its row.
 """
 
 # ruff: noqa: S608 - the SQL text is built from constants
@@ -22,7 +22,7 @@ from tocsin_node.service import _convert
 from tocsin_node.service._filters import RunFilter
 from tocsin_node.service._pages import Page, Position
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.history._selection import LATEST, Selection, select
+from tocsin_node.service.history._selection import AMONG_UIDS, LATEST, Selection, select, uids_of
 from tocsin_node.service.history.reading import Reading, gaps_text
 
 ROWS_MAX = 500  # in one query
@@ -184,7 +184,7 @@ class ArchivedRuns(Reading):
 
     def shows(self, row: Row) -> bool:
         return (
-            self.is_live(row.job, row.uid)
+            self.has_runs(row.job, row.uid)
             and not self.is_earlier(row.job, row.create_ms)
             and self.is_owner(row.job, row.owner_ms)
         )
@@ -227,11 +227,11 @@ class ArchivedRuns(Reading):
         return past.spec.payload if past else b""
 
     async def _named(self, name: str) -> Run | None:
-        if (job := self.state.job(name.rpartition("/")[0])) is None:
+        if not (uids := uids_of(self.state, name.rpartition("/")[0])):
             return None
-        sql = f"""SELECT {WITH_RECORD} FROM runs WHERE name = ? AND uid = ?
+        sql = f"""SELECT {WITH_RECORD} FROM runs WHERE name = ? AND {AMONG_UIDS}
             ORDER BY end_index DESC LIMIT 1"""
-        return next(map(self.decoded, await self._visible(sql, [name, job.uid])), None)
+        return next(map(self.decoded, await self._visible(sql, [name, json.dumps(uids)])), None)
 
     async def _visible(self, sql: str, values: Sequence[Any]) -> list[Row]:
         rows = (await self.query(sql, values)).rows

@@ -43,7 +43,7 @@ class Keys(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         state = self._replica.state
-        if state.job(name) is None:
+        if state.job(name) is None and not (request.with_archived and state.removed.of(name)):
             raise status.of_rejected(checks.no_job(name))
         run, archive = state.keyed.newest(name, key), self._open_archive(context)
         if self._is_hidden(run, context):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
+from tocsin_node.core import schemas
 from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import SortedNames
@@ -19,11 +20,9 @@ NAMES_MAX = 1_000
 ROWS_MAX = 100_000  # archived rows read for one name, which takes about 0.2 s
 
 # A retried run has a row for each time that it ended.
-_COUNT = """SELECT owner_ms, count(DISTINCT name || create_index), count(*) FROM (
-    SELECT owner_ms, name, create_index FROM runs WHERE {} = ? AND is_child = 0 AND end_ms > ?
-    AND NOT EXISTS (SELECT 1 FROM gone
-        WHERE gone.job = runs.job AND gone.uid = runs.uid AND gone.time_ms >= runs.restore_ms)
-    LIMIT ?) GROUP BY owner_ms"""
+_COUNT = """SELECT job, uid, owner_ms, count(DISTINCT name || create_index), count(*) FROM (
+    SELECT job, uid, owner_ms, name, create_index FROM runs
+    WHERE {} = ? AND is_child = 0 AND create_ms > ? LIMIT ?) GROUP BY job, uid, owner_ms"""
 
 
 class LossCounts(ServiceBase):
@@ -64,7 +63,7 @@ class LossCounts(ServiceBase):
                     await archive.pace.pause_if_expired()
             await archive.pace.pause_if_expired()
         if deleted and archive.is_on:
-            is_kept = request.keep_archived_runs and state.schema >= 9
+            is_kept = request.keep_archived_runs and state.schema >= schemas.KEEPS_ARCHIVED_RUNS
             field = "kept_run_count" if is_kept else "archived_run_count"
             await _add_archived(archive, namespace, deleted, field)
         return response
@@ -105,9 +104,13 @@ async def _add_archived(
         for name, losses in deleted:
             column, value = ("namespace", namespace) if name.endswith("/") else ("job", name)
             values = [value, archive.owned_since_ms(name), ROWS_MAX]
-            rows = (await archive.query(_COUNT.format(column), values)).rows
-            count = sum(runs for owner_ms, runs, _ in rows if archive.is_owner(name, owner_ms))
-            is_partial = bool(archive.reach.problem) or sum(row[2] for row in rows) == ROWS_MAX
+            rows, is_cut = await archive.query(_COUNT.format(column), values)
+            count = 0
+            for job, uid, owner_ms, runs, _ in rows:
+                count += runs * (archive.has_runs(job, uid) and archive.is_owner(job, owner_ms))
+                await archive.pace.pause_if_expired()
+            is_cut |= sum(row[-1] for row in rows) == ROWS_MAX
+            is_partial = bool(archive.reach.problem) or is_cut
             if count or not is_partial:
                 setattr(losses, field, count)
                 losses.is_lower_bound = is_partial

@@ -15,6 +15,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history.definitions import Definitions
+from tocsin_node.service.history.erasing import Erasing
 from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._handled import HandledWork
@@ -92,6 +93,7 @@ class JobService:
         self.ListJobsAsOf = definitions.ListJobsAsOf
 
         self.CountLosses = LossCounts(replica, reads.names, open_archive).CountLosses
+        self.EraseHistory = Erasing(replica, open_archive).EraseHistory
 
         keys = Keys(replica, get_run, open_archive)
         self.GetByKey = keys.GetByKey

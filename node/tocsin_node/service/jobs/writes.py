@@ -320,9 +320,16 @@ class JobWrites(ServiceBase):
             context, "DeleteJob", request.request_id, faults, name, etag, request.cancel_active_runs
         )
         faults.refuse_if_any()
-        await self._change(
-            lambda: commands.DeleteJob(key, name, etag, request.cancel_active_runs), context
-        )
+
+        def decide() -> commands.Command:
+            state, keeps = self._replica.state, request.keep_archived_runs
+            is_pruned = state.job(name) is None and state.removed.of(name)
+            if is_pruned and self._replica.config.archive.enabled and not (keeps or etag):
+                return commands.EraseHistory(key, name)
+            keeps = keeps and state.schema >= schemas.KEEPS_ARCHIVED_RUNS
+            return commands.DeleteJob(key, name, etag, request.cancel_active_runs, keeps)
+
+        await self._change(decide, context)
         return job_pb2.DeleteJobResponse()
 
     async def PauseJob(  # noqa: N802
