@@ -17,7 +17,7 @@ import tocsin
 with tocsin.Client(timeout=60) as client:
     client.apply_job("gone", command="true")
     for description in "first", "second":
-        client.apply_job("report", command="echo $WORD", keep_runs=1, description=description)
+        client.apply_job("report", command="echo $WORD", description=description)
     client.trigger("gone").wait(60, check=True)
     for word in "one", "two", "three":
         client.trigger("report", env={"WORD": word}, request_id=word).wait(60, check=True)
@@ -55,6 +55,7 @@ class ArchiveWriter(Writer):
         self.scratch.kill("n1")
         shutil.copytree(file.with_name("data"), self.folder / "held")
 
+        self.variables["TOCSIN_LIMITS__RUNS_PER_JOB"] = "1"
         self.run_node()
         self.tocsin("--timeout", "30s", "cluster", "upgrade", "finalize", "--yes")
         self.start("worker", "worker", "shell")

@@ -54,8 +54,8 @@ async def test_timers_and_the_archive_open_whole(cluster, release, is_held):
         assert_whole(cluster)
         archived = events(output(cluster, "run", "export", "--archived"))
         assert_kept(archived, events(expected["archived"]))
-        evicted = {run["name"] for run in archived} - {run["name"] for run in expected["runs"]}
-        assert "default/report/manual-one" in evicted
+        in_memory = {run.name async for run in admin.list_runs()}
+        assert "default/report/manual-one" in {run["name"] for run in archived} - in_memory
         for job, changes in expected["history"].items():
             assert_kept(json.loads(output(cluster, "job", "history", job, "-o", "json")), changes)
 

@@ -111,7 +111,7 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
                 tomorrow.append(await client.trigger("tomorrow", key=key, delay="1d"))
                 await load.progress()
 
-        assert (await refusal(client.finalize_upgrade())).reason == "SCHEMA_TOO_OLD"
+        assert await client.finalize_upgrade() == release.schema  # the newest that it knows
         await roll(*nodes, old=False)
         await assert_release_restores_backup(held, client, released)
         await write_until_compacted(held, client, nodes)
