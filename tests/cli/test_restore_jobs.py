@@ -14,6 +14,7 @@ from tocsin import At, Calendar, Every, Job, Param, Worker
 from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
 from tocsin_node.core import snapshot
+from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.rules.zones import bare
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.survey import load_part
@@ -226,7 +227,8 @@ def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
     now = datetime.fromtimestamp(max(state.time_ms for state in states) // 1_000 + 1, UTC)
     # Some fixtures were written without the API, which has never accepted such an offset.
     invalid = {n for n, job in old.items() if any(e.offset_ms % 1_000 for e in job.spec.needs)}
-    # Nor has it accepted a timer that is more than 366 days ahead.
+    # Nor has it accepted a timeout or a timer of more than 366 days.
+    invalid |= {n for n, job in old.items() if job.spec.needs_timeout_ms > 366 * DAY_MS}
     last_ms = (now + timedelta(days=366)).timestamp() * 1_000
     runs = (run for state in states for run in state.runs.values() if run.is_for_later(last_ms))
     too_far = {run.job.partition("/")[0] for run in runs}

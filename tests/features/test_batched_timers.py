@@ -27,7 +27,8 @@ def test_a_batched_trigger_has_every_field_of_the_single_calls():
         return {(each.name, each.number, each.type) for each in message.DESCRIPTOR.fields}
 
     singles = fields(job_pb2.TriggerJobRequest) | fields(job_pb2.TriggerJobLaterRequest)
-    assert fields(job_pb2.TriggerJobsRequest.Trigger) == singles
+    batched = fields(job_pb2.TriggerJobsRequest.Trigger)
+    assert {field for field in batched if field[0] != "restored"} == singles  # only batches restore
 
 
 async def test_each_answer_of_a_batch_describes_its_own_run(c):

@@ -5,6 +5,7 @@ import pytest
 from tests.support.bounds import lowered
 from tests.support.machine import NAME, Machine
 from tests.support.recovery_site import running
+from tests.support.transfers import copy, empty_like, install
 from tocsin import Job, Param, RetryPolicy
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, FanOut, Overlap
@@ -43,7 +44,7 @@ def test_moved_parts_get_the_argument_or_stay_where_they_are(choices, expected):
         assert regions(site) == expected
 
 
-def test_a_snapshot_keeps_the_children_of_an_evicted_parent_apart_from_its_namesake():
+def test_a_snapshot_and_a_move_keep_the_children_of_an_evicted_parent_apart():
     m = Machine()
     m.done(c.UseSchema(c.SCHEMA))
     m.create(every_s=0, overlap=Overlap.ALLOW, fan_out=FanOut(30), keep_runs=1)
@@ -60,3 +61,8 @@ def test_a_snapshot_keeps_the_children_of_an_evicted_parent_apart_from_its_names
         assert m.done(first).name == parent
     assert list(m.state.families.orphans) == [parent]
     assert list(restore(snapshot(m.state)).families.orphans) == [parent]
+    target = empty_like(m.state)
+    with lowered({"store.state.RUNS_DROPPED_MAX": 2}):
+        copy(m.state, target, ("default",))
+        install(target, ("default",))
+    assert list(target.families.orphans) == [parent]

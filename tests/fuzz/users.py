@@ -75,7 +75,7 @@ def delete(s):
 def pause(s, job=None):
     if (job := job or s.some_job()) and (settled := s.settled(job)):
         options = s.chance(0.7), *_pause_end(s), s.pick(*m.PauseCause)
-        s.apply(c.PauseJob(s.key(), *seen(job), "why", *settled, *options))
+        s.apply(c.PauseJob(s.key(), *seen(job), "why", *settled, *options, s.state.index % 5 == 0))
 
 
 def _pause_end(s):
@@ -135,6 +135,8 @@ def _trigger(s, job):
         only=only,
         key=key,
         keep_existing=bool(key) and s.chance(0.2),
+        is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
+        if_unknown=s.state.index % 2 == 0,
     )
 
 
@@ -150,6 +152,8 @@ def cancel_key(s):
             command = replace(command, keeps_earlier=s.chance(0.5))
         for _ in range(s.pick(1, 2)):
             s.apply(command)
+        if s.state.schema >= schemas.MARKS_KEYS:
+            s.apply(c.CancelKey(s.key(), run.job, s.pick("l", "never set"), ""))
 
 
 def reschedule(s):
@@ -178,12 +182,19 @@ def change_runs(s):
     if job := s.some_job():
         names = s.some((name for name, run in s.state.runs.items() if run.job == job.name), 12)
         retry = c.RetryRuns(s.key(), names, s.chance(0.5), s.chance(0.3))
-        s.apply(s.pick(c.CancelRuns(s.key(), names, ""), c.MoveRuns(s.key(), names), retry))
+        s.apply(
+            s.pick(
+                c.CancelRuns(s.key(), names, "", s.state.index % 3 == 0),
+                c.MoveRuns(s.key(), names),
+                retry,
+            )
+        )
 
 
 def sweep(s):
     if s.sweep is None or s.sweep.last:
         s.sweep = c.SweepRuns(s.key(), s.chance(0.5), (), "", False, s.chance(0.5), s.chance(0.3))
+        s.sweep = replace(s.sweep, include_cancelled_keys=s.state.index % 3 == 0)
     s.sweep = replace(s.sweep, names=s.some(s.state.runs, 8), last=s.chance(0.3))
     s.apply(s.sweep)
 

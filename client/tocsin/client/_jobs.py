@@ -429,7 +429,8 @@ class JobCalls(RunCalls):
         If an edit during the pause skipped times, `Job.warnings` names the repair that runs them.
 
         Args:
-            skip: Skip what came due during the pause, and cancel the held runs.
+            skip: Skip what came due during the pause, and cancel the held runs. Timers that are not
+                yet due, were set during the hold or were restored are released instead.
 
         Raises:
             NotFound: The job does not exist.

@@ -237,7 +237,7 @@ def _load_runs(state: State, rows: _Runs) -> None:
         if (child := run.origin.child) is not None:
             state.families.put_child(run)
             # Parents are loaded before their children, so a missing parent has been evicted. So has
-            # one whose name a later run has taken.
+            # one whose name a later run has taken, which a move loads first.
             parent = state.runs.get(child.parent)
             if parent is None or parent.create_index > run.create_index:
                 state.families.orphans[child.parent] = None
