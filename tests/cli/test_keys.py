@@ -22,7 +22,7 @@ def test_a_timer_is_set_found_and_cancelled_by_its_key(tocsin):
     for command in "list", "list remind", "get remind":
         assert tocsin(f"run {command} --key {KEY} -o name").stdout.split() == [run["name"]]
         assert 'cus_"Nf3X"/é\\x1b[2J' in tocsin(f"run {command} --key {KEY}").stdout
-    for count in "1 run", "0 runs":
+    for count in "1 run, including 1 future timer", "0 runs":
         assert tocsin(f"run cancel remind --key {KEY}").stdout == f"cancel requested for {count}\n"
 
     tocsin(f"{line} 1h")

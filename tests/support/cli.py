@@ -358,6 +358,7 @@ class FakeClient:
         *,
         current_definition: bool = False,
         ignore_needs: bool = False,
+        include_cancelled_keys: bool = False,
         validate_only: bool = False,
         progress: Callable[[WideChange], None] | None = None,
     ) -> WideChange:
