@@ -17,6 +17,7 @@ drills="--seeds ${SEEDS:-3} --at-once $((${JOBS:-2} ? ${JOBS:-2} : 1))"
 stages=(
   --stage seeds 'make test-slow ARGS=--tier=seeds'
   --stage repeats 'make test-slow ARGS=--tier=repeats'
+  --stage mutation 'make mutation'
   --stage membership "$python tests.raft_sim.membership"
   --stage scheduler "$python tests.scheduler_sim"
   --stage product "$python tests.product_sim"

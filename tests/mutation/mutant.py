@@ -15,6 +15,7 @@ import pytest
 # These errors show that a replacement no longer fits the code, not that its bug was caught.
 STALE = (NameError, AttributeError, TypeError, ImportError)
 CHECK_FAILED = (AssertionError, TimeoutError, pytest.fail.Exception)
+DECLARED = []  # every mutation of the imported modules, for tests/test_mutants.py
 
 
 @dataclass(frozen=True)
@@ -26,6 +27,9 @@ class Mutation:
     old: str
     new: str
     noticed_by: Callable[[], object] | None = None  # None: the default of its list
+
+    def __post_init__(self):
+        DECLARED.append(self)
 
 
 def seeds(play, count):
@@ -42,7 +46,7 @@ def seeds(play, count):
 def assert_caught(mutation, caplog, *, default=None, failures=CHECK_FAILED):
     """Runs the check with the bug planted; it must raise one of `failures`."""
     function = mutation.function
-    original, function.__code__ = function.__code__, _compile(mutation)
+    original, function.__code__ = function.__code__, compile_mutant(mutation)
     try:  # Swapping the code object also reaches imported names and dispatch tables.
         with pytest.raises(failures) as caught:
             (mutation.noticed_by or default)()
@@ -58,7 +62,8 @@ def assert_caught(mutation, caplog, *, default=None, failures=CHECK_FAILED):
             errors.append(cause)
 
 
-def _compile(mutation):
+def compile_mutant(mutation):
+    """Returns the code with the bug. Fails if the mutation no longer fits the source."""
     function = mutation.function
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(mutation.old) == 1, f"{mutation.old!r} must occur once in\n{source}"

@@ -75,6 +75,7 @@ FAULTS = {
         edit=(plans._within, " or [Span(kept.version, kept.from_ms - 1, kept.to_ms)]", ""),
     ),
 }
+MUTATIONS = {name: Mutation(name, *fault.edit) for name, fault in FAULTS.items() if fault.edit}
 
 
 @pytest.mark.parametrize("name", FAULTS)
@@ -93,7 +94,7 @@ def test_the_fault_is_found(name, caplog, monkeypatch):
     for behaviour in fault.without:
         monkeypatch.setattr(schemas, behaviour, SCHEMA + 1)
     if fault.edit:
-        assert_caught(Mutation(name, *fault.edit, search), caplog, failures=Violation)
+        assert_caught(MUTATIONS[name], caplog, default=search, failures=Violation)
     else:
         with pytest.raises(Violation):
             search()
