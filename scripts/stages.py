@@ -167,14 +167,24 @@ def print_tests(stages: list[Stage]) -> None:
 
 
 def print_table(stages: list[Stage], played: list[Stage], wall_s: float) -> None:
-    print(f"\n{'Stage':14} {'Result':12} {'Wall':>7} {'CPU':>7}")
+    print(f"\n{'Stage':16} {'Result':12} {'Wall':>7} {'CPU':>7}")
     for stage in stages:
         result = stage.result()
         note = "" if stage in played else f"  earlier, at {result.commit or 'an unknown commit'}"
         times = f"{minutes(result.wall_s)} {minutes(result.cpu_s)}"
-        print(f"{stage.name:14} {result.outcome:12} {times}{note}")
+        print(f"{stage.name:16} {result.outcome:12} {times}{note}")
     cpu_s = sum(stage.result().cpu_s for stage in played)
-    print(f"{'This run':27} {minutes(wall_s)} {minutes(cpu_s)}")
+    print(f"{'This run':29} {minutes(wall_s)} {minutes(cpu_s)}")
+
+
+def print_left_out(stages: list[Stage], repeat: str) -> None:
+    if stages:
+        print(f"\nNot run, and left to `{repeat}--all`:")
+        print_commands(stages)
+
+
+def print_commands(stages: list[Stage]) -> None:
+    print(*(f"{stage.name:16} {stage.command}" for stage in stages), sep="\n")
 
 
 def print_repeats(stage: Stage, repeat: str) -> None:
@@ -200,6 +210,8 @@ def main() -> int:
     parser.add_argument("names", nargs="*", metavar="NAME", help="run only these stages")
     parser.add_argument("--list", action="store_true", help="print the stages")
     parser.add_argument("--continue", dest="resume", action="store_true", help="skip passed stages")
+    parser.add_argument("--all", action="store_true", help="run the stages of --only-in-all too")
+    parser.add_argument("--only-in-all", default="", metavar="NAMES", help="separated by spaces")
     parser.add_argument("--folder", type=Path, required=True, help="for logs and results")
     parser.add_argument("--repeat", required=True, help="the command for a stage, up to its name")
     parser.set_defaults(stages=[])
@@ -209,11 +221,16 @@ def main() -> int:
 
     stages = [Stage(options.folder, *each) for each in options.stages]
     known = [stage.name for stage in stages]
-    if unknown := set(options.names) - set(known):
+    optional = options.only_in_all.split()
+    if unknown := {*options.names, *optional} - set(known):
         parser.exit(2, f"no stage {min(unknown)!r}; the stages are: {' '.join(known)}\n")
     stages = [stage for stage in stages if stage.name in (options.names or known)]
+    is_default = not (options.names or options.all)
+    left_out = [stage for stage in stages if is_default and stage.name in optional]
+    stages = [stage for stage in stages if stage not in left_out]
     if options.list:
-        print(*(f"{stage.name:14} {stage.command}" for stage in stages), sep="\n")
+        print_commands(stages)
+        print_left_out(left_out, options.repeat)
         return 0
 
     options.folder.mkdir(parents=True, exist_ok=True)
@@ -224,6 +241,7 @@ def main() -> int:
     Runner().run(played)
     print_tests(stages)
     print_table(stages, played, time.monotonic() - start_s)
+    print_left_out(left_out, options.repeat)
     for stage in played:
         if stage.log.exists() and not stage.result().passed:
             print_repeats(stage, options.repeat)

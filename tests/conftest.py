@@ -12,7 +12,7 @@ from pathlib import Path
 import pysyncobj.syncobj
 import pytest
 
-from tests import tiers
+from tests import budget, tiers
 from tests.leftovers import Leftovers
 from tests.stage_report import StageReport
 
@@ -50,6 +50,7 @@ LONG_FIRST = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=tiers.TIERS, help="run one tier; see tests/tiers.py")
+    parser.addoption("--part", choices=budget.PARTS, help="run one part; see tests/budget.py")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -91,17 +92,22 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Saves the quick tier from importing files that have no test for it."""
-    is_candidate = config.getoption("tier") == "quick" and collection_path.match("test_*.py")
-    return True if is_candidate and tiers.is_wholly_slow(collection_path) else None
+    """Saves the import of files that have no test for the chosen tier or part."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.getoption("part") == "essential" and not budget.has_essential(collection_path):
+        return True
+    is_quick = config.getoption("tier") == "quick"
+    return True if is_quick and tiers.is_wholly_slow(collection_path) else None
 
 
 @pytest.hookimpl(tryfirst=True)  # before -k, which must not change the tier of a seed
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if tier := config.getoption("tier"):
-        divided = tiers.divide(items)
-        items[:] = divided.pop(tier)
-        config.hook.pytest_deselected(items=[item for rest in divided.values() for item in rest])
+    for option, divide in ("tier", tiers.divide), ("part", budget.divide):
+        if chosen := config.getoption(option):
+            divided = divide(items)
+            items[:] = divided.pop(chosen)
+            config.hook.pytest_deselected(items=[one for rest in divided.values() for one in rest])
 
     def place(item: pytest.Item) -> int:
         path = item.nodeid.removeprefix("tests/")

@@ -54,6 +54,17 @@ def ran():
     return Path("ran").read_text().replace("\n", "")
 
 
+def test_stages_that_are_left_to_all_are_named_and_run_on_request():
+    stages = [*THREE, "--only-in-all", "b"]
+    code, output = run(*stages)
+    assert (code, ran(), table(output)) == (0, "ac", {"a": "passed", "c": "passed"})
+    assert re.search(r"left to `again --all`:\nb +echo b", output)
+    code, output = run(*stages, "--all", "--continue")
+    assert (code, ran(), "left to" in output) == (1, "acb", False)
+    assert (run(*stages, "b")[0], ran()) == (1, "acbb")
+    assert run(*THREE, "--only-in-all", "d")[0] == 2
+
+
 def test_every_stage_runs_and_continuing_repeats_only_what_did_not_pass():
     code, output = run(*THREE)
     assert (code, table(output)) == (1, {"a": "passed", "b": "FAILED (3)", "c": "passed"})

@@ -1,0 +1,71 @@
+"""Divides the tests outside `make test` into those of `.ci/run` and those left to `.ci/run --all`.
+
+`.ci/run` has 30 minutes on two cores. Beside `make check` and `make test`, it runs the "essential"
+part, which is listed here. Every other test is in the "rest", so none is left out of both.
+"""
+
+from pathlib import Path
+
+TESTS = Path(__file__).parent
+PARTS = ("essential", "rest")
+
+# Each entry is a folder, a file, or a test function with all its cases.
+FAULTS_ON_REAL_PROCESSES = (
+    "cluster/test_disk.py",
+    "cluster/test_drain.py",
+    "cluster/test_failed_entry.py",
+    "cluster/test_founding.py",
+    "cluster/test_kills.py",
+    "cluster/test_membership.py",
+    "cluster/test_restore.py",
+    "cluster/test_rollback.py",
+    "cluster/test_rolling_deploy.py",
+    "cluster/test_snapshots.py",
+    "cluster/test_survival.py",
+    "promises/",
+    "system/test_shard_scenarios.py",
+)
+UPGRADE = (
+    "release/test_held_upgrade.py",
+    "release/test_interface.py",
+    "release/test_newer_fields.py",
+    "release/test_rolling_upgrade.py",
+    "release/test_same_state.py",
+    "release/test_stored_data.py",
+)
+OUTSIDE_SYSTEMS = (
+    "browser/test_actions.py::test_search_retry_and_cancel_runs",
+    "browser/test_sign_in.py",
+    "hosts/test_three_machines.py",
+    "imports/test_celery.py",
+    "interop/test_javascript.py",
+    "kubernetes/test_worker.py::test_the_next_worker_finds_what_a_killed_one_left",
+    "system/test_deploy_files.py",
+    "system/test_django.py::test_the_example_runs_and_is_redeployed",
+    "system/test_postgres.py",
+    "system/test_systemd_import.py",
+    "workers/test_http_servers.py",
+)
+ESSENTIAL = (*FAULTS_ON_REAL_PROCESSES, *UPGRADE, *OUTSIDE_SYSTEMS)
+
+
+def divide(items):
+    """Returns the tests by part, in their given order."""
+    parts = {part: [] for part in PARTS}
+    for item in items:
+        name = f"{_relative(item.path)}::{item.name.partition('[')[0]}::"
+        is_essential = any(name.startswith(_prefix(entry)) for entry in ESSENTIAL)
+        parts["essential" if is_essential else "rest"].append(item)
+    return parts
+
+
+def has_essential(path):
+    return _relative(path).startswith(tuple(entry.partition("::")[0] for entry in ESSENTIAL))
+
+
+def _prefix(entry):
+    return entry if entry.endswith("/") else f"{entry}::"
+
+
+def _relative(path):
+    return (path.relative_to(TESTS) if path.is_relative_to(TESTS) else path).as_posix()
