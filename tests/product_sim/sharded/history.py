@@ -32,7 +32,7 @@ class Replicas:
 
     def __init__(self, sim):
         self.next_entry = None  # a group, and an index of its log
-        self.witness = SimpleNamespace(time_ms=0, pauses={}, gates={})  # as if of one group
+        self.witness = SimpleNamespace(time_ms=0, schema=1, pauses={}, gates={})  # of all shards
         self.halts = defaultdict(list)  # by team: when a move stopped it, and when that ended
         self.owners = dict.fromkeys(site.TEAMS, 0)
         self._sim = sim
@@ -52,6 +52,7 @@ class Replicas:
         for each in state, self._restored[group.shard]:
             apply_payloads(each, index, *entry)
         self.witness.time_ms = state.time_ms
+        self.witness.schema = max(self.witness.schema, state.schema)  # A new shard starts at 1.
         stored = [(name, record) for name, record in self._stored if site.team_of(name) in owned]
         for team in site.TEAMS:
             if team not in owned and state.sharding.owns(team):
