@@ -4,11 +4,16 @@ import base64
 import json
 from dataclasses import replace
 
+import pytest
+
 from tests.cli.test_login import run
 from tests.cli.test_scripts import OLD, RAW, SCRIPT, store_as_an_older_client
 from tests.support import api
 from tests.support import web_cluster as support
 from tests.web.test_job_json import call
+from tocsin._specs.job_words import document_of
+from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.web.pages import job_form
 
 MESSAGE = {"name": "b", "handler": "shell", "payload": base64.b64encode(RAW.payload).decode()}
 
@@ -54,3 +59,10 @@ async def test_doctor_names_the_jobs_whose_line_is_ignored(tmp_path):
         fix = finding["fix"].partition("run: tocsin ")[2].replace("JOB", "red/old")
         await run(*fix.split(), *admin)
         assert await findings() == []
+
+
+@pytest.mark.parametrize("payload", [OLD, ShellPayload(SCRIPT).to_json_bytes()])
+def test_the_dashboards_form_keeps_the_interpreter(payload):
+    form = job_form.form_of(document_of(replace(RAW, name="default/a", payload=payload)))
+    document, _ = job_form.draft_of(form).read()
+    assert document.job.payload == payload
