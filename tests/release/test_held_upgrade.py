@@ -111,7 +111,10 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
                 tomorrow.append(await client.trigger("tomorrow", key=key, delay="1d"))
                 await load.progress()
 
-        assert await client.finalize_upgrade() == release.schema  # the newest that it knows
+        finalize = "cluster", "upgrade", "finalize", "--yes", "-o", "json"
+        early = held.tocsin(*finalize)
+        assert json.loads(early.stdout) == {"schema": release.schema}
+        assert f"has no schema {SCHEMA}" in early.stderr
         await roll(*nodes, old=False)
         await assert_release_restores_backup(held, client, released)
         await write_until_compacted(held, client, nodes)
@@ -128,8 +131,9 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
         assert "not supported by n3" in str(await refusal(client.finalize_upgrade()))
         await roll("n3", old=False)
         await until_schema(held, client, release.schema, nodes)
-        done = held.tocsin("cluster", "upgrade", "finalize", "--yes", "-o", "json")
+        done = held.tocsin(*finalize)
         assert json.loads(done.stdout) == {"schema": SCHEMA}
+        assert "older release" not in done.stderr
         await until_schema(held, client, SCHEMA, nodes)
         for run in tomorrow:
             found = await client.get_run(run.name)

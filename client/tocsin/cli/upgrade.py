@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from tocsin._newer_fields import FIELDS
 from tocsin.cli import _output, _plan
 from tocsin.cli._options import Settings, global_options, pass_settings
 
@@ -44,6 +45,11 @@ def finalize(settings: Settings, /, *, yes: bool) -> None:
     )
     with settings.client() as client:
         schema = client.finalize_upgrade()
+    if schema < max(FIELDS):
+        _output.note(
+            f"warning: the leader runs an older release, which has no schema {max(FIELDS)}; "
+            "to switch to that, upgrade every node and repeat this command"
+        )
     _output.show_object(
         settings,
         lambda: {"schema": schema},
