@@ -11,15 +11,18 @@ from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.restored.story import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core.rules import dependants, keyed, needs, outages
+from tocsin_node.core.store import used_keys
 from tocsin_node.planning.handled import Handled
 
 SEEDS_MAX = 300
 
 
-def _by(report):
-    def play_seed(seed):
+def _by(report, first):
+    """`first` only saves time: it is the lowest seed that found the fault."""
+
+    def play_seed(number):
         try:
-            play(seed)
+            play((first + number) % SEEDS_MAX)
         except Violation as violation:
             print(violation)
             if re.search(report, str(violation)):
@@ -34,49 +37,56 @@ MUTATIONS = (
         keyed._predates_restore,
         "return ",
         "return False and ",
-        noticed_by=_by("Keys: .* an earlier run's key"),
+        noticed_by=_by("Keys: .* an earlier run's key", 10),
     ),
     Mutation(
         "a job's pause is forgotten once it has ended",
         Handled._own_stop,
         "job.update_time_ms >= self._restore_ms",
         "False",
-        noticed_by=_by("Handled: the lost cluster did not run"),
+        noticed_by=_by("Handled: the lost cluster did not run", 17),
     ),
     Mutation(
         "a namespace's pause is forgotten once it has ended",
         Handled._own_stop,
         "team.resume_time_ms >= self._restore_ms",
         "False",
-        noticed_by=_by("Handled: the lost cluster did not run"),
+        noticed_by=_by("Handled: the lost cluster did not run", 138),
     ),
     Mutation(
         "a stopped after job gets no run for a handled time",
         dependants.start_planned,
         "is not None:",
         "and False:",
-        noticed_by=_by("Handled: no cluster ran"),
+        noticed_by=_by("Handled: no cluster ran", 18),
     ),
     Mutation(
         "a time with a failed input is handled",
         Handled._unmet_ms,
         "gap.time_ms < pending_ms or not is_pending",
         "False",
-        noticed_by=_by("Handled: the lost cluster did not run"),
+        noticed_by=_by("Handled: the lost cluster did not run", 54),
+    ),
+    Mutation(
+        "restore-jobs sets a key again whose run was evicted",
+        used_keys.note_run,
+        "run.origin.child is None",
+        "False",
+        noticed_by=_by("Timers: .* ran 1 times", 11),
     ),
     Mutation(
         "an outage counts against needs_timeout",
         outages.after,
         "in state.outages:",
         "in ():",
-        noticed_by=_by("Needs: "),
+        noticed_by=_by("Needs: ", 16),
     ),
     Mutation(
         "the review counts against needs_timeout",
         needs.is_suspended,
         "state.restored is not None",
         "False",
-        noticed_by=_by("Needs: "),
+        noticed_by=_by("Needs: ", 28),
     ),
 )
 

@@ -216,6 +216,8 @@ class Story:
 
     def slow(self, job):
         name, kind = self._scope(job)
+        if self.sim.is_sharded:  # A queue's limit would tie the teams to one shard.
+            name, kind = job.partition("/")[0], "NAMESPACE"
         self.client.set_queue(
             Queue(name=name, kind=kind, rate_limit=RateLimit(1, timedelta(hours=1)))
         )
