@@ -17,6 +17,7 @@ LINE_CHARS_MAX = 4096  # of a `#!` line, and of `shell`
 
 BLANKS = "\ufeff \t\r\n"  # ignored before a `#!` line
 _LINE = re.compile(rf"#![ \t]*([/\w][^\n]{{0,{LINE_CHARS_MAX}}})")
+_AFTER_COMMENTS = re.compile(r"(?:#(?!!)[^\n]*\n\s*)+(?=#!)")
 _SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
 _ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
 _SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
@@ -96,6 +97,29 @@ def ignores_line(members: dict[str, Any]) -> bool:
     return _name(program(wanted)) != _name(program(used)) or not _flags(wanted) <= _flags(used)
 
 
+def has_late_line(members: dict[str, Any]) -> bool:
+    """Whether comments precede a `#!` line, which would otherwise change how the command runs."""
+    text = members["command"][:EXAMINED_CHARS_MAX].lstrip(BLANKS)
+    comments = _AFTER_COMMENTS.match(text)
+    return comments is not None and ignores_line(members | {"command": text[comments.end() :]})
+
+
+def file_text(command: str) -> str:
+    """What a script's interpreter reads.
+
+    A shell takes the carriage return of a Windows line end for part of a word, and so continues
+    after `set -e` has failed. The `#!` line shows which line ends a script has.
+    """
+    text = command.lstrip(BLANKS)
+    return text.replace("\r\n", "\n") if _has_crlf(text) else text
+
+
+def keeps_crlf(members: dict[str, Any]) -> bool:
+    """Whether a shell gets a command with Windows line ends."""
+    is_shell = _SHELLS.fullmatch(_name(program(_words(members))))
+    return bool(is_shell) and not members.get("shebang") and _has_crlf(members["command"])
+
+
 def continues_after_errors(members: dict[str, Any]) -> bool:
     """Whether a shell gets several lines, and nothing tells it to stop at one that fails."""
     words, text = _words(members), members["command"][:EXAMINED_CHARS_MAX]
@@ -110,6 +134,10 @@ def continues_after_errors(members: dict[str, Any]) -> bool:
         if not line.endswith(("\\", "&&", "|")):
             return True
     return False
+
+
+def _has_crlf(text: str) -> bool:
+    return text.partition("\n")[0].endswith("\r")
 
 
 def _words(members: dict[str, Any]) -> list[str]:

@@ -130,6 +130,14 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
         ("#!/bin/bash -e\ntrue", "/bin/bash", "#! line is ignored"),
         ("#!/bin/bash\ntrue", "/bin/sh", "#! line is ignored"),
         ("#!/usr/bin/env bash\ntrue", "/bin/bash -e", None),
+        ("# backup.sh\n\n#!/bin/bash\nset -e\n[[ -f a ]] || rm b", None, "not the first line"),
+        ("# backup.sh\n#!/bin/bash\ntrue", "/bin/bash", None),
+        ("#!/bin/sh\n#!/bin/bash\ntrue", None, None),
+        ("cat > a <<EOF\n#!/bin/bash\nEOF", None, None),
+        ("set -e\r\ncd /data\r\nrm -r old", "/bin/bash", "carriage return"),
+        ("#!/bin/sh\r\ncd /data\r\nrm -r old", None, "carriage return"),
+        ("#!/bin/bash\r\nset -e\r\ncd /data\r\nrm -r old", None, None),
+        ("import os\r\nos.sync()", "/usr/bin/python3", None),
     ],
 )
 async def test_warnings_about_a_command(team, command, shell, expected):
@@ -137,6 +145,21 @@ async def test_warnings_about_a_command(team, command, shell, expected):
     found = applied(team, keys)
     assert [expected in line for line in found] == [True] * bool(expected)
     assert warnings(team.tocsin("job validate -f -", f"{{{keys}}}")) == found
+
+
+@pytest.mark.parametrize(
+    ("command", "corrected"),
+    [
+        ("# a\n#!/bin/bash -e\nfalse\ntrue", "#!/bin/bash -e\n# a\nfalse\ntrue"),
+        ("set -e\r\nfalse\r\ntrue", "set -e\nfalse\ntrue"),
+    ],
+)
+async def test_a_script_that_is_corrected_as_advised_stops_at_its_failure(team, command, corrected):
+    keys = "job: a, max_attempts: 1, command: "
+    assert applied(team, keys + json.dumps(command))
+    team.tocsin("job delete a")
+    assert not applied(team, keys + json.dumps(corrected))
+    assert await outcome(team) == "FAILED"
 
 
 async def test_a_command_that_reads_the_date_in_another_zone(team):

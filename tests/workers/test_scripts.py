@@ -26,6 +26,7 @@ def output(command, **keys):
     ("command", "keys"),
     [
         ("#!/bin/bash -e\nfalse\necho reached", {}),
+        ("#!/bin/bash\r\nset -e\r\nfalse\r\necho reached\r\n", {}),
         ("#!/bin/sh -e\nfalse\necho reached", {}),
         ("\ufeff\n  #! /bin/bash -eo pipefail\nfalse | cat\necho reached", {}),
         ("#!/usr/bin/env -S bash -o 'errexit'\nfalse\necho reached", {}),
@@ -62,6 +63,10 @@ def test_nothing_runs_without_the_interpreter(line, tmp_path):
     with pytest.raises(AttemptFailed, match=line.split()[-1]) as caught:
         output(f"#!{line}\ntouch ran", cwd=str(tmp_path))
     assert (caught.value.kind, list(tmp_path.iterdir())) == ("start-failed", [])
+
+
+def test_a_script_with_unix_line_ends_keeps_its_carriage_returns():
+    assert output("#!/bin/bash\nwc -c <<EOF\na\r\nEOF\n") == "3"
 
 
 def test_a_stored_or_chosen_shell_outranks_the_line():

@@ -179,7 +179,7 @@ def _as_script(command: Command, payload: ShellPayload) -> Iterator[Command]:
             # Otherwise `env` would report this as exit code 127, like the script's own failure.
             if words[1:] == [program] and not shutil.which(program, path=command.env["PATH"]):
                 raise FileNotFoundError("it is not installed in the job's PATH")
-            path = _script_file(payload.command.lstrip(_scripts.BLANKS), command, stack)
+            path = _script_file(_scripts.file_text(payload.command), command, stack)
         except OSError as error:
             raise AttemptFailed(f"cannot start {program}: {error}", kind="start-failed") from None
         yield command._replace(argv=[*words, path])

@@ -33,6 +33,16 @@ def warnings(spec: JobSpec, before: JobSpec | None, *, has_shebangs: bool) -> It
                 "its #! line is ignored, because it is stored with a shell; apply it without "
                 "shell, from a client of 0.6.0 or later"
             )
+    elif _scripts.has_late_line(members):
+        yield (
+            "its #! line is a comment, because it is not the first line; move it to the top, and "
+            "do not set shell"
+        )
+    elif _scripts.keeps_crlf(members):
+        yield (
+            "its command has Windows line ends, and the shell takes each carriage return for part "
+            "of a word; convert them to Unix line ends"
+        )
     elif _scripts.continues_after_errors(members):
         yield (
             "its command has several lines and continues after one fails, so the run can still "
