@@ -1,6 +1,7 @@
 """Secrets in URLs: how a job uses them, and where they must not appear."""
 
 import contextlib
+import html
 import json
 import logging
 import urllib.parse
@@ -116,6 +117,21 @@ def test_a_url_can_use_secrets_which_are_encoded_and_masked(site, run_log):
     site.default = echo
     shown = str(failure(payload, secrets=SECRETS)) + "".join(run_log)
     assert ("cd" in shown, "another" in shown) == (False, False)
+
+
+@pytest.mark.parametrize("encode", [urllib.parse.quote, urllib.parse.quote_plus])
+def test_a_secret_is_masked_in_the_return_address_of_a_login_page(site, encode):
+    back = urllib.parse.quote(f"/?k={encode(KEY, safe='')}", safe="")
+    site.answers["/"], site.default = reply(302, Location=f"/login?next={back}"), reply(200)
+    result = call({"url": site.url + "/?k={{secret.key}}", "redirects_max": 1}, secrets=SECRETS)
+    assert result["url"] == f"{site.url}/login?next=%2F%3Fk%3D***"
+
+
+def test_a_secret_is_masked_in_an_html_page(site):
+    key = "Zq9&a<b>'c"
+    site.default = reply(500, f"<p>bad key {html.escape(key)}</p>".encode())
+    failed = failure({"url": site.url + "/?k={{secret.key}}"}, secrets=Secrets(values={"key": key}))
+    assert str(failed).endswith("<p>bad key ***</p>")
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 import re
 import urllib.parse
@@ -20,6 +21,10 @@ _FORMS: Mapping[str, Callable[[str], str]] = {
     "text": str,
     "json": lambda text: json.dumps(text)[1:-1],
     "json-slash": lambda text: json.dumps(text)[1:-1].replace("/", "\\/"),
+    "html": html.escape,
+    # In a URL that is itself a query value, such as a login page's return address.
+    "encoded-twice": lambda text: urllib.parse.quote(urllib.parse.quote(text, safe="")),
+    "form-twice": lambda text: urllib.parse.quote(urllib.parse.quote_plus(text)),
 }
 
 
