@@ -160,6 +160,21 @@ def test_a_trusted_origin_gets_the_credentials(site, dns, status, origin, is_tru
     assert sent == (["Bearer issued", "long-value"] if is_trusted else [None, None])
 
 
+@pytest.mark.parametrize("status", [202, 307])
+def test_a_refusal_explains_that_the_credentials_were_withheld(site, status):
+    with contextlib.closing(Site()) as other:
+        site.default = reply(status, Location=other.url)
+        other.default = lambda request: reply(200 if "X-Key" in request.headers else 401)(request)
+        plain = job(site, 200, redirects_max=1)
+        payload = plain | {"secret_headers": {"X-Key": "key"}}
+        assert "--trusted-origin" in str(failure(payload, secrets=SECRETS))
+        assert "--trusted-origin" not in str(failure(plain))
+        payload["trusted_origins"] = [other.url]
+        assert call(payload, secrets=SECRETS)["status"] == 200
+        other.default = reply(401)
+        assert "--trusted-origin" not in str(failure(payload, secrets=SECRETS))
+
+
 @pytest.mark.parametrize("way", ["poll_url", "poll_url_header", "redirects_max"])
 def test_the_address_of_a_trusted_origin_is_checked(site, dns, way):
     dns["api.example"] = ["127.0.0.1"]

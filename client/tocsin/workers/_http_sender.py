@@ -248,10 +248,16 @@ class Sender:
 
     def status_error(self, request: Request, response: Response) -> AttemptFailed:
         remark = ""
+        has_credentials = self.payload.secret_headers or self.payload.oauth2 or self.payload.headers
         if location := _location(response):
             remark = f", a redirect to {self.target(request, location)}"
             if not self._host_only:
                 remark += "; set redirects_max (--redirects-max) to follow it"
+        elif response.status in (401, 403) and has_credentials and not request.is_trusted:
+            remark = (
+                "; the job's credentials were not sent, because the request was led to an origin "
+                "that is not in trusted_origins (--trusted-origin)"
+            )
         retryable = self.payload.is_retryable(response.status)
         return AttemptFailed(
             self.report(request, response, remark),
