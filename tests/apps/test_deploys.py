@@ -131,6 +131,7 @@ def test_a_rename_prints_the_options_that_keep_the_job(client):
 def test_a_removed_job_whose_runs_wait_is_given_the_command_that_removes_it(client):
     delayed_call(client)
     (warning,) = app(other=HOURLY).sync(client).warnings
+    assert "and its history" in warning
     assert tocsin(client, warning.rpartition(": tocsin ")[2] + " --yes").exit_code == 0
     assert names(client) == ["other"]
 

@@ -79,7 +79,7 @@ def kept_line(job: Job) -> str:
     timers = suffix(Losses(timer_count=job.deferred_run_count))
     return (
         f"{job.name} is no longer defined, but is kept because a person paused it{note}; "
-        f"to remove it{timers}, run: tocsin job delete {job.name}"
+        f"to remove it and its history{timers}, run: tocsin job delete {job.name}"
         + " --cancel-running"
         * bool(job.active_run_count)
     )

@@ -65,8 +65,8 @@ class WaitingRuns:
                 f'name="{run.job}", handler="{run.handler}". Otherwise '
             )
         return problem + (
-            "keep an old worker until they finish, or cancel them and remove the job: "
-            f"tocsin job delete {run.job} --cancel-running"
+            "keep an old worker until they finish, or cancel them and remove the job and its "
+            f"history: tocsin job delete {run.job} --cancel-running"
         )
 
     def _wrong_arguments(self, run: Run) -> str:
