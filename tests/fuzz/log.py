@@ -91,7 +91,7 @@ def _check_withheld(state):
         return
     if state.access.changed_index == state.index:
         return  # The grant may have come before the offboarding in this entry.
-    for run in state.changed_runs.values():
+    for run in filter(None, state.changed_runs.values()):
         mark = state.access.offboarded.get(run.job.partition("/")[0])
         if mark and run.lease and run.lease.token == state.index:
             is_withheld = run.create_time_ms <= mark.time_ms and mark.released_ms < mark.time_ms
