@@ -183,9 +183,12 @@ class ServiceBase:
     def _request_key(
         self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
     ) -> RequestKey:
-        """Builds a request's key. An id that an earlier team used gets a scope of its own."""
+        now_ms = self._replica.clock.now_ms()
+        return self._own_key(context, context.request_key(request_id, body, now_ms, namespace))
+
+    def _own_key(self, context: CallContext, key: RequestKey) -> RequestKey:
+        """Gives a key a scope of its own, if an earlier team of the namespace used its id."""
         state = self._replica.state
-        key = context.request_key(request_id, body, self._replica.clock.now_ms(), namespace)
         if not (since_ms := state.access.offboarded_ms(key.scope)):
             return key
         known, own = state.requests.find(key), replace(key, scope=f"{key.scope}/{since_ms}")
@@ -194,7 +197,7 @@ class ServiceBase:
         if known is None or known.time_ms > since_ms or context.caller.has(Role.ADMIN):
             return key
         if state.schema < schemas.EARLIER_RUNS:
-            raise used_earlier(request_id)
+            raise used_earlier(key.id)
         return own
 
     def _is_hidden(self, name: str, context: CallContext) -> bool:

@@ -170,6 +170,26 @@ async def test_skipping_a_hold_cancels_no_earlier_run(kept):
     assert kept.state.runs[WAITING].state is RunState.PENDING
 
 
+@pytest.mark.parametrize("current", [False, True])
+async def test_only_an_admin_moves_earlier_runs(kept, current):
+    job = {"name": JOB, "handler": "other", "queue": "red"}
+    await kept.new.call("UpdateJob", job=job)
+    for user, count in (kept.new, 0), (kept.root, 2):
+        moved = await user.call("MoveRuns", name=JOB, current_definition=current)
+        assert moved.moved_count == count
+
+
+async def test_a_repair_runs_a_failed_time_again_in_a_new_run(teams):  # noqa: F811
+    once = {"schedules": [{"every": {"seconds": 1}}], "max_runs": 1}
+    job = await teams.root.create(JOB, retry_policy={"max_attempts": 1}, **once)
+    earlier = await fail(await (await teams.user("worker:red")).work("red"))
+    new = await hand_over(teams)
+    await new.call("ResumeJob", name=JOB)
+    await new.call("RepairJob", name=JOB, from_time=job.create_time)
+    lease = await (await (await teams.user("worker:red")).work("red")).lease()
+    assert (await new.run(lease.run)).name.startswith(f"{earlier}~")
+
+
 async def test_an_earlier_runs_failure_reaches_no_subscription_of_the_next_team(kept):
     await kept.new.create("red/alerts", handler="other", notify={"jobs": []})
     await command(kept.teams, "access grant red --release-runs")
@@ -213,8 +233,12 @@ async def test_the_next_team_can_use_the_same_request_ids(teams):  # noqa: F811
     old, job = await teams.user("editor:red"), {"name": JOB, "handler": "h", "queue": "red"}
     await old.call("CreateJob", job=job, request_id="create")
     await old.trigger(JOB, request_id="first", key="ann")
+    batch = {"jobs": [job | {"name": "red/other"}], "request_id": "apply"}
+    await old.call("ApplyJobs", **batch)
     new = await hand_over(teams, "")
-    await until(lambda: JOB not in state_of(teams).jobs)
+    await until(lambda: not state_of(teams).jobs)
+    await new.call("ApplyJobs", **batch)
+    await new.call("GetJob", name="red/other")
     await new.call("CreateJob", job=job, request_id="create")
     for is_repeat in False, True:
         run = (await new.call("TriggerJob", name=JOB, request_id="first")).run

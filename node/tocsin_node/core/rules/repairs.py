@@ -30,7 +30,16 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import Rerun, RerunJob
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import backfill, bulk, capacity, checks, dependants, reruns, runs
+from tocsin_node.core.rules import (
+    backfill,
+    bulk,
+    capacity,
+    checks,
+    dependants,
+    offboarding,
+    reruns,
+    runs,
+)
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -214,6 +223,8 @@ def _can_retry(state: State, name: str) -> bool:
 
     An exceeded quota or limit is ignored, because `room` checks the limit on pending runs.
     """
+    if (run := state.runs.get(name)) is not None and offboarding.is_apart(state, run):
+        return False
     return runs.cannot_retry(state, name, current_definition=True) in (None, Reason.QUOTA_EXCEEDED)
 
 

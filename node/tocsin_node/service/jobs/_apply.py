@@ -172,8 +172,16 @@ class Reader:
 class ApplyCall:
     """One ApplyJobs call in progress."""
 
-    def __init__(self, replica: Replica, request: RequestKey, *, timeout_s: float):
+    def __init__(
+        self,
+        replica: Replica,
+        request: RequestKey,
+        own_key: Callable[[RequestKey], RequestKey],
+        *,
+        timeout_s: float,
+    ):
         self._replica = replica
+        self._own_key = own_key
         self._request = request
         self._slice = TimeSlice(replica.clock)
         self._timeout_s = timeout_s
@@ -346,7 +354,8 @@ class ApplyCall:
     def _key(self, suffix: str, part: _Part, scope: str) -> RequestKey:
         body = [(one.name, one.written, one.payload, one.etag) for _, one in part]
         request_id = f"{self._request.id}.{suffix}"
-        return replace(self._request, id=request_id, digest=digest("ApplyJobs", body), scope=scope)
+        key = replace(self._request, id=request_id, digest=digest("ApplyJobs", body), scope=scope)
+        return self._own_key(key)
 
     async def _decide(
         self, key: RequestKey, part: _Part, create: Create, decide: Decide

@@ -244,7 +244,9 @@ class JobWrites(ServiceBase):
         namespaces = {namespace_of(one.name) for one in wanted if isinstance(one, Wanted)}
         namespace = namespaces.pop() if len(namespaces) == 1 else ""
         key = context.request_key(request.request_id, b"", self._replica.clock.now_ms(), namespace)
-        return _apply.ApplyCall(self._replica, key, timeout_s=context.timeout_s())
+        return _apply.ApplyCall(
+            self._replica, key, partial(self._own_key, context), timeout_s=context.timeout_s()
+        )
 
     async def _applied(
         self,

@@ -137,7 +137,9 @@ class Stalls(ServiceBase):
         indexes = filter(None, (own, own.children)) if own is not None and own.outdated else ()
         names = [run for each in indexes for run in (*each.active, *each.pending)]
         async for part in self._slices.begin().parts(names):
-            outdated += [run for run in part if is_outdated(state, run)]
+            outdated += [
+                run for run in part if is_outdated(state, run) and not self._is_hidden(run, context)
+            ]
             if len(outdated) > MOVES_MAX:
                 break
         response = job_pb2.MoveRunsResponse(has_more=len(outdated) > MOVES_MAX)
@@ -160,7 +162,7 @@ class Stalls(ServiceBase):
         self._require_schema(commands.UpdateRuns.schema)
         response = await self._sweeps.run(
             key,
-            lambda: Update(self._replica, key, job).run(self._slices.begin()),
+            lambda: Update(self._replica, key, job, context.caller).run(self._slices.begin()),
             holder=namespace_of(job),
             timeout=context.timeout_s(),
         )

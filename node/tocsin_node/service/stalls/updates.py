@@ -11,6 +11,7 @@ from tocsin_node.core.rules import updating
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
+from tocsin_node.service.access.caller import Caller
 
 # One log entry takes a few milliseconds for this many runs, or bytes of their input.
 BATCH_RUNS = 50
@@ -21,8 +22,8 @@ REFUSED_NAMED = 1_000
 class Update:
     """One pass over a job's waiting runs. A pass that is interrupted can be repeated."""
 
-    def __init__(self, replica: Replica, key: RequestKey, job: str) -> None:
-        self._replica, self._key, self._job = replica, key, job
+    def __init__(self, replica: Replica, key: RequestKey, job: str, caller: Caller) -> None:
+        self._replica, self._key, self._job, self._caller = replica, key, job, caller
         self._response = MoveRunsResponse()
 
     async def run(self, pace: TimeSlice) -> MoveRunsResponse:
@@ -32,7 +33,8 @@ class Update:
         batch, size_bytes = list[str](), 0
         for name in self._names():
             await pace.pause_if_expired()
-            if (run := updating.outdated(state, name)) is None:
+            run = updating.outdated(state, name)
+            if run is None or self._caller.is_hidden(state, run):
                 continue
             if updating.has_started(run):
                 self._response.started_count += 1
