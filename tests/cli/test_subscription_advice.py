@@ -28,7 +28,7 @@ def create(tocsin, words):
 
 
 def test_a_subscription_to_all_namespaces_is_in_admin_and_cannot_be_narrowed(tocsin):
-    created = create(tocsin, "all --all-namespaces")
+    created = create(tocsin, "all --all-namespaces --on default,blocked")
     assert created.stdout.startswith("created admin/all:")
     assert "for all namespaces" in created.stdout
     assert "warning" not in created.stderr
@@ -104,7 +104,7 @@ async def test_doctor_warns_until_failures_are_heard():
         assert await found() == [("unwatched", "data/ingest")]
         (group,) = await client.list_stalls(notifications=True)
         assert "--on default,blocked,unblocked" in group.stall.fix
-        notify = Notify(all_namespaces=True)
+        notify = Notify(["DEAD_LETTER", "BLOCKED"], all_namespaces=True)
         await client.create_job(
             Job(
                 name="admin/all",

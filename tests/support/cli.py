@@ -405,7 +405,7 @@ class FakeClient:
         self._note("watch_runs", parent, filter, from_revision)
         return iter(self.changes)
 
-    def wait_run(self, name: str, timeout: float | None = None) -> Run:
+    def wait_run(self, name: str, timeout: float | None = None, **_: object) -> Run:
         self._note("wait_run", name, timeout)
         if not self.runs[0].state.is_final:
             raise WaitTimeout(f"{name} is still {self.runs[0].state}", runs=self.runs[:1])

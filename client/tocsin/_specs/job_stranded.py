@@ -47,11 +47,18 @@ def review_edits(
         if not dry_run:
             with contextlib.suppress(ApiError):  # The edit is stored, so do not fail now.
                 job = client.get_job(job.name)
-        for stall in _stranded(job):
+        if warnings := stranded_warnings(job, move=move):
             review.stranded.add(job.name)
-            advice = "they would be moved" if move else f"to move them, run: {stall.fix}"
-            review.warnings.append(f"{job.name}: {_runs(stall)} {stall.message}; {advice}")
+            review.warnings += warnings
     return review
+
+
+def stranded_warnings(job: Job, *, move: bool = False) -> list[str]:
+    return [
+        f"{job.name}: {_runs(stall)} {stall.message}; "
+        + ("they would be moved" if move else f"to move them, run: {stall.fix}")
+        for stall in _stranded(job)
+    ]
 
 
 def grouped(warnings: Iterable[tuple[str, Iterable[str]]]) -> list[str]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from tocsin._specs.times import shown_duration
 from tocsin.types import EventKind, Notify
 
@@ -19,6 +21,12 @@ DEFAULT_EVENTS = (*sorted(_STORED_BY_DEFAULT), *_IMPLIED)
 def event_names(notify: Notify) -> list[str]:
     implied = _IMPLIED if set(notify.events) == _STORED_BY_DEFAULT else ()
     return [kind.lower() for kind in (*notify.events, *implied)]
+
+
+def add_blocked_command(name: str, events: Iterable[str]) -> str:
+    """The command that adds `blocked` and `unblocked` to the events that a subscription sends."""
+    wanted = dict.fromkeys([*map(str.lower, events), "blocked", "unblocked"])
+    return f"tocsin job update {name} --notify-on {' --notify-on '.join(wanted)}"
 
 
 def option_words(notify: Notify) -> str:

@@ -6,14 +6,14 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from tocsin._display import escape, last_line
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
+from tocsin.cli._attempts import FailedAttempts, begins
 from tocsin.errors import Unavailable, WaitTimeout
-from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, Run, RunState
+from tocsin.types import Attempt, AttemptDetails, Run, RunState
 
 if TYPE_CHECKING:
     from tocsin.cli._options import Settings
@@ -31,15 +31,14 @@ def exit_code(run: Run) -> int:
 
 
 def wait_for(settings: Settings, client: Client, name: str, timeout: timedelta | None) -> Run:
-    """The run when it has ended, or as last seen when the time is up."""
-    if timeout is None:
-        return client.wait_run(name)
+    """The run when it has ended, or as last seen when the time is up. Prints failed attempts."""
+    limit_s = None if timeout is None else timeout.total_seconds()
     try:
-        return client.wait_run(name, timeout.total_seconds())
+        return client.wait_run(name, limit_s, progress=FailedAttempts().note)
     except WaitTimeout as error:
         if error.runs:
             return error.runs[0]
-        left_s = READ_WITHIN_S - timeout.total_seconds()
+        left_s = READ_WITHIN_S - (limit_s or 0)
         if left_s <= 0:
             raise Unavailable(str(error), hint="check tocsin cluster status") from None
     with replace(settings, timeout_s=left_s).client() as quick:
@@ -170,17 +169,8 @@ def took(run: Run) -> timedelta | None:
         return _elapsed(run.children.start_time, run.end_time)
     if not run.attempts or (run.hand_retry_count and not run.attempt_count):
         return None
-    first = max(_begins(run.attempts)) if run.hand_retry_count else 0
+    first = max(begins(run.attempts)) if run.hand_retry_count else 0
     return _elapsed(run.attempts[first].start_time, run.end_time)
-
-
-def _begins(attempts: Sequence[Attempt]) -> list[int]:
-    """The indexes at which attempt numbers restart from 1: 0, and after each manual retry."""
-    return [0] + [
-        at
-        for at, (before, attempt) in enumerate(pairwise(attempts), start=1)
-        if attempt.number <= before.number and before.outcome is not AttemptOutcome.RELEASED
-    ]
 
 
 def _numbers(attempts: Sequence[Attempt]) -> list[str]:
@@ -188,11 +178,11 @@ def _numbers(attempts: Sequence[Attempt]) -> list[str]:
 
     Attempts after a manual retry also show the number that the handler and retry policy see.
     """
-    begins = set(_begins(attempts)[1:])
+    restarts = set(begins(attempts)[1:])
     numbers: list[str] = []
     before = 0  # attempts before the latest manual retry
     for at, attempt in enumerate(attempts):
-        if at in begins:
+        if at in restarts:
             before += attempts[at - 1].number
         words = f"{attempt.number} after manual retry" if before else ""
         numbers.append(f"{before + attempt.number} ({words})" if words else str(attempt.number))

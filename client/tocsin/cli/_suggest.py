@@ -1,4 +1,4 @@
-"""Suggests the job, namespace or calendar that a misspelt name stands for."""
+"""Suggests the name that a misspelt one stands for, and how to start a secured cluster."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from tocsin._transport import dev_folder
+from tocsin._transport.channel import resolve
 from tocsin.cli._complete import LOOKED_AT_MAX, TIMEOUT_S
 from tocsin.cli._options import Settings
-from tocsin.errors import NotAllowed, NotFound, TocsinError
+from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError, Unavailable
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -33,6 +35,8 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
     ):
         kind, name = "job", ""  # A team member probably left out the namespace.
     else:
+        if type(error) is Unavailable and not error.hint and _is_secured(settings):
+            error.hint = "is the cluster up? start each node with tocsin node --node ID -c FILE"
         return
     with (
         contextlib.suppress(TocsinError),
@@ -40,7 +44,7 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
     ):
         names = _names(client, kind, name)
         if name:
-            found = _similar(name, names)
+            found = similar_names(name, names)
         else:
             bare = set(arguments)
             found = [each for each in names if each.partition("/")[2] in bare]
@@ -53,6 +57,22 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
         if is_missing_job and any(islice(client.job_history(name, stale_ok=True), 1)):
             deleted = f"it was deleted: see tocsin job history {name}"
             error.hint = f"{deleted}; or {error.hint}" if found else deleted
+
+
+def _is_secured(settings: Settings) -> bool:
+    """Whether the cluster needs credentials, and so is not one that `tocsin up` or `dev` starts."""
+    try:
+        file = resolve(settings.target, settings.credentials).credentials
+    except (TocsinError, OSError):
+        return False
+    return file is not None and file.path.parts[-2:] != dev_folder.CREDENTIALS.parts
+
+
+def job_names(client: Client, namespace: str) -> list[str]:
+    """The names that a suggestion for a job in a namespace can choose from."""
+    with contextlib.suppress(ApiError), client._optional():
+        return _names(client, "job", f"{namespace}/")
+    return []
 
 
 def _missing(error: NotFound) -> tuple[str, str] | None:
@@ -72,7 +92,7 @@ def _names(client: Client, kind: str, name: str) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def _similar(name: str, names: list[str]) -> list[str]:
+def similar_names(name: str, names: list[str]) -> list[str]:
     """The names with the closest last part. A shared namespace makes no name similar."""
 
     def last(each: str) -> str:

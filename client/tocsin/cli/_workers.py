@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from tocsin.types import Job, Run
 
 CHECKED_MAX = 20  # pairs of a queue and a handler; each costs a call
+SAMPLED_MAX = 100  # jobs of one queue
+HANDLERS_NAMED = 4
 
 # The command and default queue of each built-in worker, by handler.
 _BUILT_IN = {
@@ -48,6 +50,22 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
         command += options if job.queue == queue else f"{options} --queue {job.queue}"
         missing += f"; start one: {command}"
     return missing
+
+
+def workers_for(client: Client, queue: str) -> str:
+    """Advice that names the workers for the jobs of a queue. Empty if no job is visible."""
+    try:
+        with client._optional():
+            jobs = list(islice(client.list_jobs(filter=f"queue={queue}"), SAMPLED_MAX))
+    except ApiError:
+        return ""
+    jobs.sort(key=lambda job: job.active_run_count <= job.deferred_run_count)
+    return "; ".join(
+        f"start {_BUILT_IN[handler][0]} --queue {queue}"
+        if handler in _BUILT_IN
+        else f"start a worker that offers {handler} on queue {queue}"
+        for handler in islice(dict.fromkeys(job.handler for job in jobs), HANDLERS_NAMED)
+    )
 
 
 def missing_workers(client: Client, jobs: Iterable[Job]) -> list[str]:

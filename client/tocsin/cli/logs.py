@@ -93,7 +93,10 @@ def _run_name(client: Client, name: str, follow: bool) -> str:
 def _print(chunks: Iterable[LogChunk]) -> None:
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
     renderer = Renderer()
+    is_open = False  # whether the last line needs a line break, which exact bytes must not get
     for chunk in chunks:
+        if chunk.data:
+            is_open = (chunk.excerpt or sys.stdout.isatty()) and not chunk.data.endswith(b"\n")
         if chunk.excerpt:
             instead = "; showing the excerpt from the run's record" if chunk.data else ""
             _output.note(f"no log is available for this attempt{instead}")
@@ -108,4 +111,4 @@ def _print(chunks: Iterable[LogChunk]) -> None:
         else:
             click.echo(bytes(chunk), nl=False)
     rest = renderer.feed(decoder.decode(b"", final=True), final=True)
-    click.echo(rest.replace("\r", _ERASE_LINE), nl=False)
+    click.echo(rest.replace("\r", _ERASE_LINE), nl=is_open)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -13,6 +14,7 @@ from tocsin._display import summary
 from tocsin._losses import Losses, suffix
 from tocsin._specs import losses
 from tocsin._specs.job_owners import USER, with_owner
+from tocsin._specs.job_stranded import stranded_warnings
 from tocsin._specs.subscription_defaults import (
     ATTEMPT_TIMEOUT,
     ATTEMPTS,
@@ -21,12 +23,14 @@ from tocsin._specs.subscription_defaults import (
 )
 from tocsin._specs.subscription_words import (
     DEFAULT_EVENTS,
+    add_blocked_command,
     event_names,
     option_words,
     watches_only_alarms,
 )
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan, _stranded
+from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._numbers import Whole
@@ -35,7 +39,8 @@ from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code
 from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
-from tocsin.errors import NotAllowed, NotFound, WaitTimeout
+from tocsin.cli.job import _stalls
+from tocsin.errors import ApiError, NotAllowed, NotFound, WaitTimeout
 from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
 from tocsin.workers.notify_payload import (
     HANDLER,
@@ -167,10 +172,9 @@ def notification() -> None:
 @click.option(
     "--queue",
     default=QUEUE,
-    show_default=True,
     metavar="NAME",
     shell_complete=_complete.queues,
-    help="Queue that the notify worker serves.",
+    help=f"Queue that the notify worker serves.  [default: {QUEUE}, or the namespace's only queue]",
 )
 @click.option("--update", is_flag=True, help="Replace the subscription if it already exists.")
 @_stranded.move_option
@@ -204,6 +208,13 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         verb = "create" if applied.created else "update" if applied.changed else ""
         _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
         missing = "" if dry_run else missing_worker(client, stored, options=_sender_needs(stored))
+        if _misses_blocked(client, stored):
+            events = event_names(stored.notify or Notify())
+            fix = f"to add it, run: {add_blocked_command(stored.name, events)}"
+            _output.note(
+                f"warning: {stored.name} does not send blocked, so it will not report a missing "
+                f"worker; {'add blocked,unblocked to --on' if dry_run else fix}"
+            )
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
     _output.show_object(
@@ -222,18 +233,39 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
 
 
 def _store(client: Client, job: Job, options: Mapping[str, Any]) -> Applied:
-    """Stores a subscription. One for all namespaces avoids the default queue if a team has it."""
+    """Stores a subscription. If the default queue is refused, it uses the only alternative."""
     try:
         if options["update"]:
             return client.apply_job(job, validate_only=options["dry_run"])
         stored = client.create_job(job, validate_only=options["dry_run"])
     except NotAllowed as error:
         is_chosen = click.get_current_context().get_parameter_source("queue") is not _BY_DEFAULT
-        if is_chosen or not options["all_namespaces"] or error.metadata.get("queue") != QUEUE:
+        queue = ADMIN_QUEUE if options["all_namespaces"] else error.metadata.get("only_queue")
+        if is_chosen or not queue or error.metadata.get("queue") != QUEUE:
             raise
-        _output.note(f"a team may use the queue {QUEUE}, so this uses {ADMIN_QUEUE}")
-        return _store(client, replace(job, queue=ADMIN_QUEUE), options)
+        why = "a team may" if options["all_namespaces"] else "the namespace may not"
+        _output.note(f"{why} use the queue {QUEUE}, so this uses {queue}")
+        return _store(client, replace(job, queue=queue), options)
     return Applied(job=stored, created=True, changed=True)
+
+
+def _misses_blocked(client: Client, job: Job) -> bool:
+    """Whether it sends failures, but no visible subscription sends `blocked` for all its jobs."""
+    own, namespace = job.notify or Notify(), job.name.partition("/")[0]
+    if EventKind.DEAD_LETTER not in own.events or EventKind.BLOCKED in own.events:
+        return False
+    watched: set[str] = set()
+    for parent in dict.fromkeys((namespace, "admin")):
+        with contextlib.suppress(ApiError), client._optional():
+            for each in client.list_jobs(parent, "subscription=true"):
+                other = None if each.paused or each.name == job.name else each.notify
+                if other is None or EventKind.BLOCKED not in other.events:
+                    continue
+                is_whole = parent == namespace and not (other.jobs or own.all_namespaces)
+                if other.all_namespaces or is_whole:
+                    return False
+                watched.update(other.jobs)
+    return not (own.jobs and watched.issuperset(own.jobs))
 
 
 def _sender_needs(job: Job) -> str:
@@ -334,6 +366,8 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
         empty="no subscriptions",
         spare=("JOBS", "DROPPED", "WAITING", "EVENTS"),
     )
+    if settings.output in ("table", "wide"):
+        _stalls.note_blocked(found)
 
 
 @notification.command(short_help="Show a subscription.")
@@ -362,6 +396,7 @@ def get(settings: Settings, /, *, name: str) -> None:
         ("state", "paused: it receives no events" if found.paused else "on"),
         ("waiting", str(found.active_run_count)),
         *([("wait reason", found.waits_for)] if found.waits_for else []),
+        *_stalls.fields(found),
         ("failed", str(found.dead_letter_count)),
         ("dropped", dropped),
     ]
@@ -424,9 +459,11 @@ def test(ctx: click.Context, settings: Settings, /, *, name: str, wait_timeout: 
         found = _subscription(client, name)
         if missing := missing_worker(client, found, options=_sender_needs(found)):
             _output.note(missing)
-        started = client.trigger(name)
+        for warning in stranded_warnings(found):
+            _output.note(f"warning: {warning}")
+        started, limit_s = client.trigger(name), wait_timeout.total_seconds()
         try:
-            run: Run = started.wait(wait_timeout.total_seconds())
+            run = client.wait_run(started.name, limit_s, progress=FailedAttempts().note)
         except WaitTimeout:
             run = client.get_run(started.name)
     _output.show_object(

@@ -19,6 +19,7 @@ from tocsin._losses import losses_json
 from tocsin._specs import losses
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
+from tocsin.cli._attempts import last_error
 from tocsin.cli._json import as_json
 from tocsin.cli._names import (
     check_exists,
@@ -206,7 +207,7 @@ def list_(
             Column("LATE", lambda run: shown_elapsed(_lateness(run)), right=True),
             Column("TOOK", lambda run: shown_elapsed(took(run)), right=True),
             Column("PARAMS", _params, wide=not any(run.params for run in runs)),
-            Column("WHY", lambda run: run.state_reason or "-"),
+            Column("WHY", _why),
             Column("WORKER", lambda run: _last(run, "worker_id"), wide=True),
             Column("TOKEN", lambda run: _last(run, "fencing_token"), right=True, wide=True),
             Column("HANDLER", lambda run: run.handler, wide=True),
@@ -224,6 +225,11 @@ def list_(
         ),
     )
     note_reach(reaches)
+
+
+def _why(run: Run) -> str:
+    error = shorten(last_error(run), 120) if run.state is RunState.RETRY_WAIT else ""
+    return "; ".join(filter(None, (run.state_reason, error and f"last error: {error}"))) or "-"
 
 
 def _key(run: Run) -> str:

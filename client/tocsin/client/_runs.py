@@ -216,13 +216,21 @@ class RunCalls(ServiceCalls):
                     return
                 await asyncio.sleep(EXPORT_POLL_S)
 
-    async def wait_run(self, name: str, timeout: float | None = None) -> Run:
+    async def wait_run(
+        self,
+        name: str,
+        timeout: float | None = None,
+        *,
+        progress: Callable[[Run], None] | None = None,
+    ) -> Run:
         """Waits for the named run to end, with any outcome, and returns it.
 
         The wait continues across leader changes and outages.
 
         Args:
             timeout: Seconds to wait. Default: no limit.
+            progress: Called with the run at the start, and when it or one of its children is seen
+                to change. `Client` calls it on its background thread.
 
         Raises:
             WaitTimeout: The run has not ended in time. It is not cancelled.
@@ -236,7 +244,9 @@ class RunCalls(ServiceCalls):
         began = asyncio.get_running_loop().time()
         run = await _waiting.read(self, name, timeout)
         spent = asyncio.get_running_loop().time() - began
-        return (await _waiting.ends(self, [run], timeout, spent))[0]
+        if progress is not None:
+            progress(run)
+        return (await _waiting.ends(self, [run], timeout, spent, progress))[0]
 
     async def wait_for_runs(
         self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False

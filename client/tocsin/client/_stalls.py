@@ -14,7 +14,7 @@ from tocsin.errors import Unavailable
 from tocsin.types import Job, RunUpdate
 from tocsin.v1 import job_pb2
 
-UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender")
+UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
 UNDONE_KINDS = ("unrepaired", "dropped_runs")
 SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
@@ -35,7 +35,7 @@ class StallCalls(ServiceCalls):
         Args:
             parent: A namespace. Default: all that the caller may view.
             notifications: Instead, list the failing jobs that no subscription watches, and the
-                subscriptions whose deliveries fail or have no worker.
+                subscriptions whose deliveries fail or have no worker, or that leave out `blocked`.
             undone: Instead, list the jobs with an `unrepaired_count` or a `dropped_run_count`.
             short_leases: Instead, list the jobs that have run for 5 minutes or more and have a
                 lease under 5 minutes. A brief outage of the cluster would stop their attempts.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Protocol
 
 from tocsin._display import render
@@ -35,6 +35,8 @@ CHECK_EVERY_S = 10.0  # between checks that a watched run still exists
 EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
 
 _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
+
+Progress = Callable[[Run], None] | None
 
 
 class Source(Protocol):
@@ -64,7 +66,11 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
 
 
 async def ends(
-    source: Source, runs: Iterable[Run], timeout: float | None, spent: float = 0.0
+    source: Source,
+    runs: Iterable[Run],
+    timeout: float | None,
+    spent: float = 0.0,
+    progress: Progress = None,
 ) -> list[Run]:
     """Waits for the runs to end, and returns their final states in the same order.
 
@@ -78,7 +84,7 @@ async def ends(
     for run in known.values():
         if not run.state.is_final:
             by_job.setdefault(run.job, []).append(run.name)
-    waits = [_JobWait(source, job, set(waited), known) for job, waited in by_job.items()]
+    waits = [_JobWait(source, job, set(waited), known, progress) for job, waited in by_job.items()]
     try:
         async with _within(timeout, spent), asyncio.TaskGroup() as tasks:
             for wait in waits:
@@ -116,11 +122,14 @@ def checked(runs: Iterable[Run]) -> None:
 class _JobWait:
     """Keeps `known` up to date until the `waited` runs of one job have ended."""
 
-    def __init__(self, source: Source, job: str, waited: set[str], known: dict[str, Run]) -> None:
+    def __init__(
+        self, source: Source, job: str, waited: set[str], known: dict[str, Run], progress: Progress
+    ) -> None:
         self._source = source
         self._job = job
         self._waited = waited
         self._known = known
+        self._progress = progress
         self._tasks: list[asyncio.Task[None]] = []
         self._watched_at = self._confirmed_at = time.monotonic()
         self._poll_at = self._watched_at + POLL_FIRST_S
@@ -132,7 +141,9 @@ class _JobWait:
         return bool(self._waited) and time.monotonic() - self._confirmed_at > STALE_AFTER_S
 
     async def _watch(self) -> None:
-        wanted = "child=any" if any(self._known[name].parent for name in self._waited) else ""
+        runs = (self._known[name] for name in self._waited)
+        with_children = any(run.parent or (self._progress and run.children) for run in runs)
+        wanted = "child=any" if with_children else ""
         oldest = refusals = 0
         while self._waited:
             revision = max(oldest, min(self._known[name].revision for name in self._waited))
@@ -161,6 +172,9 @@ class _JobWait:
         if not frame.leaderless:
             self._watched_at = self._confirmed_at = time.monotonic()
             self._poll_at = self._watched_at + POLL_AFTER_S
+        if self._progress is not None:
+            for child in (run for run in frame.runs if run.parent in self._waited):
+                self._progress(child)
         for run in frame.runs:
             if run.name in self._waited and run.revision > self._known[run.name].revision:
                 self._note(run)
@@ -203,6 +217,8 @@ class _JobWait:
         if run.name not in self._waited:
             return
         self._known[run.name] = run
+        if self._progress is not None:
+            self._progress(run)
         if run.state.is_final:
             self._waited.discard(run.name)
         if not self._waited:

@@ -1143,8 +1143,9 @@ class ListStallsRequest(_message.Message):
     notifications: _builtins.bool
     """Instead of stalls, list what keeps failures from being reported. The kinds are `unwatched`
     (failing jobs that no active subscription watches; the subject is their namespace),
-    `delivery_failing` and `no_sender` (subscriptions; the subject is their queue). An older leader
-    ignores this field. Default: false.
+    `delivery_failing` and `no_sender` (subscriptions; the subject is their queue), and
+    `blocked_unwatched` (subscriptions to failures of jobs for which none sends `blocked`; the
+    subject is their namespace). An older leader ignores this field. Default: false.
     """
     undone: _builtins.bool
     """Instead of stalls, list failed work that is still undone, with a group for each job, which is the

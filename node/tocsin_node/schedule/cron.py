@@ -249,6 +249,10 @@ def _cycle(expr: str, text: str) -> CronSpec:
         f"up to {CYCLE_DAYS_MAX} days (d) or as many in weeks (w), from a local time, as in "
         "'@every 2w from 2027-03-01T09:00'; for a fixed interval use --every"
     )
+    if fixed := re.fullmatch(r"@EVERY ((?:\d+(?:MS|[DHMS]))+)", text):
+        every = fixed[1].lower()
+        allowed = f"in place of cron, --every {every}, or in a job file every: {every}"
+        raise BadSchedule("BAD_CRON", "expression", expr, allowed, "it is a fixed interval")
     match = _CYCLE.fullmatch(text)
     if match is None:
         raise BadSchedule("BAD_CRON", "expression", expr, allowed, "cannot parse it")

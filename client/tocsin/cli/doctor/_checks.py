@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from shlex import quote
 
 from tocsin._display import with_later
 from tocsin.access import Binding
@@ -19,6 +18,7 @@ from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 SYNC_WARNING = timedelta(milliseconds=50)
 SYNC_FAILURE = timedelta(milliseconds=500)  # at which a leader hands over
 FREE_WARNING_FACTOR = 4  # times raft.disk_min_free
+ADVISED_MAX = 10  # queues
 
 CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
 _CLOCK_FIX = "run a time service such as NTP on every host"
@@ -279,7 +279,9 @@ def queues(
     unheard: Iterable[StallGroup],
     *,
     returning: bool = False,
+    advice: Callable[[str], str] = lambda _: "",
 ) -> list[Finding]:
+    """`advice` names a queue's workers. It costs a call, so only the first queues get it."""
     senders = {
         each.stall.subject: each.stall.fix for each in unheard if each.stall.kind == "no_sender"
     }
@@ -288,6 +290,8 @@ def queues(
     if unserved and returning:
         text = f"workers may still be returning; queues without one so far: {len(unserved):,}"
         return [Finding("queues", "cluster", text, Level.WARNING, "repeat this in three minutes")]
+    urgent = sorted(unserved, key=lambda queue: not queue.waiting_run_count)[:ADVISED_MAX]
+    fixes = {queue.name: advice(queue.name) for queue in urgent}
     return [
         graded(
             "queues",
@@ -297,7 +301,8 @@ def queues(
             fails=queue.waiting_run_count > 0,
             warns=True,
             fix=senders.get(queue.name)
-            or f"start a worker, such as tocsin worker shell --queue {quote(queue.name)}",
+            or fixes.get(queue.name)
+            or f"start a worker that offers the handlers of the jobs on queue {queue.name}",
         )
         for queue in unserved
     ] or [Finding("queues", "cluster", "every active queue has a worker")]
@@ -333,8 +338,8 @@ def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
         )
 
 
-def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Finding]:
-    """Leaves out the runs of a queue that is already reported as having no worker."""
+def stalls(groups: Sequence[StallGroup], earlier: Iterable[Finding]) -> list[Finding]:
+    """Does not detail the runs of a queue that is already reported as having no worker."""
     unserved = {each.subject for each in earlier if each.level is not Level.OK}
     return [
         Finding(
@@ -342,7 +347,15 @@ def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Fin
         )
         for group in groups
         if group.stall.kind != "no_worker" or group.stall.subject not in unserved
-    ] or [Finding("stalls", "cluster", "no other cause blocks a job")]
+    ] or [
+        graded(
+            "stalls",
+            "cluster",
+            "jobs are blocked by queues without a worker" if groups else "no job is blocked",
+            warns=bool(groups),
+            fix="start the workers that the check queues names",
+        )
+    ]
 
 
 def job_warnings(check: str, groups: Iterable[StallGroup]) -> Iterator[Finding]:

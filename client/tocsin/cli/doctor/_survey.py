@@ -18,6 +18,7 @@ from tocsin.cli._bridge import check_host, checked_config, data_problems
 from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
+from tocsin.cli._workers import workers_for
 from tocsin.cli.doctor import _archive, _checks, _expiry
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.diagnostics import NodeDiagnostics, StateDigest
@@ -110,18 +111,20 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
             return
         yield from _checks.stuck_slots(workers)
+        advice = partial(workers_for, client)
         try:
             stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
             undone = client.list_stalls(undone=True)
             exposed = client.list_stalls(short_leases=True)
             scripts = client.list_stalls(ignored_shebangs=True)
         except ApiError as error:
-            yield from _checks.queues(found, workers, (), returning=returning)
+            yield from _checks.queues(found, workers, (), returning=returning, advice=advice)
             yield from _checks.hosts(workers)
             fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
             yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)
             return
-    yield from (queues := _checks.queues(found, workers, unheard, returning=returning))
+        queues = _checks.queues(found, workers, unheard, returning=returning, advice=advice)
+    yield from queues
     yield from _checks.hosts(workers)
     yield from _checks.stalls(stalls, queues)
     yield from _checks.job_warnings("notifications", unheard)

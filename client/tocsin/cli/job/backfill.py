@@ -10,6 +10,7 @@ import click
 
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
+from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
@@ -150,6 +151,8 @@ def _follow(
 ) -> None:
     """Prints a backfill, with `wait` after its runs have ended."""
     causes: list[str] = []
+    failures = FailedAttempts(found.begin_time if found else None)
+    downstream = [each.job for each in found.downstream] if found else []
     while found is not None and (found.end_time is None or found.unfinished_count):
         causes = note_blocked(client, name, causes)
         if not wait:
@@ -157,6 +160,7 @@ def _follow(
         _output.note(_words(found))
         time.sleep(WATCH_EVERY_S)
         found = client.get_backfill(name)
+        failures.poll(client, [name, *downstream])
     if found is None:
         _output.note(f"no backfill found for {name}")
         return

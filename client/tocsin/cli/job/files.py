@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
@@ -39,7 +40,7 @@ from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
-from tocsin.cli import _complete, _denials, _output, _stranded
+from tocsin.cli import _complete, _denials, _output, _stranded, _suggest
 from tocsin.cli._files import BadInput, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
@@ -66,6 +67,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 CHANGES_FOUND = 9  # exit code of `job diff`
 PAST_SHOWN = 5  # job names listed in one note
+SUGGESTIONS_MAX = 20  # errors that get a suggested name, which is slow among many jobs
 
 
 def files_option(function: Function) -> Function:
@@ -424,8 +426,14 @@ def _validated(
 ) -> Iterator[Applied | ApiError]:
     """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
     refused = []
+    stored = functools.cache(functools.partial(_suggest.job_names, client))
     for document, answer in zip(documents, _answers(client, documents, keep=keep), strict=True):
         if isinstance(answer, ApiError):
+            missing = answer.metadata.get("job") if answer.reason == "JOB_NOT_FOUND" else None
+            if missing and len(refused) < SUGGESTIONS_MAX:
+                names = {*stored(missing.partition("/")[0]), *(each.name for each in documents)}
+                if meant := _suggest.similar_names(missing, sorted(names - {document.name})):
+                    answer.hint = f"did you mean {meant[0]}?"
             refused.append((str(refusals([document], [answer])[0]), answer))
         yield answer
     if any(isinstance(error, NotAllowed) for _, error in refused):

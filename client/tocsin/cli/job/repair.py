@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -12,6 +12,7 @@ import click
 
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
+from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
@@ -89,6 +90,7 @@ def repair(
             words = _planned(found) if steps else _outcome(found, 0, name)
             _show(settings, found, words, noted)
             return
+        failures = FailedAttempts(datetime.now(UTC))
         if steps:
             found = client.repair(first, from_time, found.to_time, other_jobs=others)
         run_count = found.run_count
@@ -97,7 +99,7 @@ def repair(
             return
         if not no_wait:
             try:
-                found = _follow(client, found, others)
+                found = _follow(client, found, others, failures)
             except KeyboardInterrupt:
                 cancel = f"tocsin job backfill {found.job} --cancel"
                 _output.note(f"the repair continues in the cluster; to stop it, run: {cancel}")
@@ -120,13 +122,24 @@ def _selected(client: Client, name: str) -> list[str]:
     return names
 
 
-def _follow(client: Client, found: Repair, others: Sequence[str]) -> Repair:
+def _follow(
+    client: Client, found: Repair, others: Sequence[str], failures: FailedAttempts
+) -> Repair:
     """Prints each change of the progress, and returns the survey once nothing more can run."""
     before, idle_count, causes = "", 0, dict[str, list[str]]()
     while found.in_progress:
         time.sleep(WATCH_EVERY_S)
+        before_jobs = found.jobs
         found = client.repair(
             found.job, found.from_time, found.to_time, other_jobs=others, validate_only=True
+        )
+        failures.poll(
+            client,
+            (
+                each.job
+                for each in found.jobs
+                if each.unfinished_count or each not in before_jobs or not found.in_progress
+            ),
         )
         if (words := _progress(found)) != before and found.in_progress:
             _output.note(words)

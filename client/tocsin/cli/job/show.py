@@ -14,6 +14,7 @@ from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output
+from tocsin.cli._attempts import error_fields
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -134,7 +135,11 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
             settings,
             lambda: as_json(found),
             name=found.name,
-            text=lambda: _print_job(found, None if stale else _priority_cap(client, found)),
+            text=lambda: _print_job(
+                found,
+                None if stale else _priority_cap(client, found),
+                error_fields(client, found, stale=stale),
+            ),
         )
 
 
@@ -155,7 +160,7 @@ def _shown_priority(priority: int | None, cap: int | None) -> str:
     return f"{priority} (capped at {cap} in this namespace)" if is_capped else str(priority)
 
 
-def _print_job(job: Job, priority_cap: int | None) -> None:
+def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, str]]) -> None:
     misfire = f"{job.misfire_policy.lower()}, grace {shown_duration(job.misfire_grace)}"
     _output.fields(
         [
@@ -168,6 +173,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             *[("param", escape(describe(param))) for param in job.params],
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
+            *errors,
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),

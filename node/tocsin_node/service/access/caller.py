@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import difflib
 import functools
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
 from tocsin_node.admission import Parent, RequestError, printable
 from tocsin_node.core.access import ADMIN_NAMESPACE, team_of
 from tocsin_node.core.model import ALARM_EVENTS, JobSpec, Run, namespace_of
@@ -16,6 +18,7 @@ from tocsin_node.core.store.access import Access, missing_grant
 from tocsin_node.core.store.state import State
 
 ALL = "*"  # the scope that covers every namespace or queue
+_COMPARED_MAX = 20  # granted queues that a refused one is compared with
 
 
 class Role(StrEnum):
@@ -154,22 +157,32 @@ class Caller:
         self.require(Role.EDITOR, namespace_of(name))
         denials = [self.missing(*each) for each in _roles_for(spec) if not self.has(*each[:2])]
         if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):
-            granted = ", ".join(access.policy(namespace_of(name)).queues) or "none"
-            message = (
-                f"{missing_grant(spec.queue, name)} (granted: {granted}); choose a granted queue, "
-            )
-            if spec.queue in reserved:
-                message += "because this one is reserved for a subscription to all namespaces"
-            else:
-                message += (
-                    "or ask an admin to run: "
-                    f"tocsin access grant {namespace_of(name)} --queue {spec.queue}"
-                )
-            denials.append(RequestError("PERMISSION_DENIED", message, detail={"queue": spec.queue}))
+            granted = access.policy(namespace_of(name)).queues
+            denials.append(_ungranted(name, spec, granted, is_reserved=spec.queue in reserved))
         if denials:
             detail = {key: text for each in reversed(denials) for key, text in each.detail.items()}
             message = "; ".join(each.message for each in denials)
             raise RequestError("PERMISSION_DENIED", message, detail=detail)
+
+
+def _ungranted(
+    name: str, spec: JobSpec, granted: Sequence[str], *, is_reserved: bool
+) -> RequestError:
+    """The refusal of a queue. A team's workers may serve only the queues that it already has."""
+    namespace, queue = namespace_of(name), spec.queue
+    advice = "choose a granted queue"
+    if meant := difflib.get_close_matches(queue, granted[:_COMPARED_MAX], n=1, cutoff=0.8):
+        advice = f"did you mean {meant[0]}? Choose a granted queue"
+    elif granted:
+        usual = namespace if namespace in granted else granted[0]
+        advice += f" with --queue {usual} (queue: {usual} in a job file)"
+    if is_reserved:
+        advice += ", because this one is reserved for a subscription to all namespaces"
+    elif not (granted and spec.notify and queue == NOTIFY_QUEUE):
+        advice += f", or ask an admin to run: tocsin access grant {namespace} --queue {queue}"
+    message = f"{missing_grant(queue, name)} (granted: {', '.join(granted) or 'none'}); {advice}"
+    only = {"only_queue": granted[0]} if len(granted) == 1 else {}
+    return RequestError("PERMISSION_DENIED", message, detail={"queue": queue, **only})
 
 
 def _roles_for(spec: JobSpec) -> Iterator[tuple[Role, str, str]]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, islice
 
+from tocsin._specs.subscription_words import add_blocked_command
 from tocsin.v1 import job_pb2
 from tocsin_node.core.access import ADMIN_NAMESPACE
-from tocsin_node.core.model import EventKind, Job, RunState, namespace_of
+from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, RunState, namespace_of
 from tocsin_node.core.rules import notifications
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
@@ -18,6 +19,7 @@ from tocsin_node.service.overview._runs import last_failure
 from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
 
 DELIVERIES_MAX = 100  # most unfinished runs of one subscription that are examined
+_NO_BLOCKED = "blocked_unwatched"
 
 
 class UnheardScan:
@@ -44,11 +46,13 @@ class UnheardScan:
         for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
             if (job := self._covered(name)) is not None and not job.paused:
                 self._check_deliveries(job)
+                self._check_blocked(job)
             yield
 
     def response(self) -> job_pb2.ListStallsResponse:
-        groups = sorted(self._groups.values(), key=order)[:GROUPS_SHOWN]
-        response = job_pb2.ListStallsResponse(groups=groups)
+        groups = sorted(self._groups.values(), key=order)
+        groups.sort(key=lambda each: each.stall.kind == _NO_BLOCKED)  # Present faults come first.
+        response = job_pb2.ListStallsResponse(groups=groups[:GROUPS_SHOWN])
         put_time(response.scan_time, self._now_ms)
         return response
 
@@ -56,11 +60,32 @@ class UnheardScan:
         is_covered = self._namespace in ("", namespace_of(name)) and self._caller.sees_counts(name)
         return self._state.job(name) if is_covered else None
 
-    def _check_watched(self, job: Job) -> None:
-        for each in map(self._state.subscription, notifications.watchers(self._state, job.name)):
+    def _is_heard(self, watched: str, kind: EventKind) -> bool:
+        """Whether an active subscription sends an event for a job, a namespace or ALL_WATCHERS."""
+        for each in map(self._state.subscription, notifications.watchers(self._state, watched)):
             notify = each.template.notify
-            if notify and not each.paused and notifications.receives(notify, EventKind.DEAD_LETTER):
-                return
+            if notify and not each.paused and notifications.receives(notify, kind):
+                return True
+        return False
+
+    def _check_blocked(self, job: Job) -> None:
+        """Finds a subscription to failures of jobs whose missing worker nobody would hear of."""
+        notify, namespace = job.template.notify, namespace_of(job.name)
+        if notify is None or not notifications.receives(notify, EventKind.DEAD_LETTER):
+            return
+        watched = notify.jobs or [ALL_WATCHERS if notify.all_namespaces else namespace]
+        if all(self._is_heard(each, EventKind.BLOCKED) for each in watched):
+            return
+        events = [kind for kind in EventKind if notifications.receives(notify, kind)]
+        name, fix = "a subscription", "add the events blocked and unblocked to it"
+        if sees := self._caller.sees(job.name):
+            name, fix = job.name, add_blocked_command(job.name, events)
+        message = f"nobody would hear of a missing worker, because {name} does not send blocked"
+        self._add(_NO_BLOCKED, namespace if sees else "", message, fix, job)
+
+    def _check_watched(self, job: Job) -> None:
+        if self._is_heard(job.name, EventKind.DEAD_LETTER):
+            return
         namespace = namespace_of(job.name) if self._caller.sees(job.name) else ""
         name = f"{namespace or 'NAMESPACE'}/failures"
         if self._caller.has(Role.ADMIN):

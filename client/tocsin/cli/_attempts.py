@@ -1,0 +1,87 @@
+"""Reports failed attempts while a command waits, and finds the last error of a run or job."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from itertools import islice, pairwise
+from typing import TYPE_CHECKING
+
+from tocsin._display import summary
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _output
+from tocsin.errors import ApiError
+from tocsin.types import Attempt, AttemptError, AttemptOutcome, Job, Run, RunState
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+POLLED_MAX = 1_000  # runs that one request of a poll reads
+_FAILED = (AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED)
+
+
+class FailedAttempts:
+    """Prints each failed attempt once, on stderr. It skips those that ended before `since`."""
+
+    def __init__(self, since: datetime | None = None) -> None:
+        self._since = since
+        self._printed: set[tuple[str, int]] = set()
+        self._polled_to: dict[str, datetime] = {}
+
+    def note(self, run: Run) -> None:
+        for attempt in run.attempts[begins(run.attempts)[-1] :] if run.attempt_count else ():
+            key, end = (run.name, attempt.fencing_token), attempt.end_time
+            is_earlier = self._since and end and end < self._since
+            if attempt.outcome not in _FAILED or is_earlier or key in self._printed:
+                continue
+            self._printed.add(key)
+            line = f"{run.name}: attempt {attempt.number} of {run.max_attempts} failed: "
+            line += _words(attempt.error) or attempt.outcome
+            if attempt is run.attempts[-1] and run.next_attempt_time:
+                line += f"; next attempt at {shown_instant(run.next_attempt_time)}"
+            _output.note(line)
+
+    def poll(self, client: Client, jobs: Iterable[str]) -> None:
+        """Notes the runs that wait for a retry, and those that ended since the previous poll."""
+        for job in jobs:
+            start = self._polled_to.setdefault(job, self._since or datetime.now(UTC))
+            with contextlib.suppress(ApiError):  # The command's own status decides the result.
+                for term in f"ended>={start.astimezone(UTC):%FT%TZ}", "state=RETRY_WAIT":
+                    runs = client.list_runs(job, f"{term} child=any")
+                    for run in reversed(list(islice(runs, POLLED_MAX))):
+                        self.note(run)
+                        self._polled_to[job] = max(self._polled_to[job], run.end_time or start)
+
+
+def last_error(run: Run) -> str:
+    """The newest error of a run or of its parts, as one line. Empty if there is none."""
+    errors = (each.error for each in reversed(run.attempts) if each.error)
+    return _words(next(errors, run.children.error if run.children else None))
+
+
+def error_fields(client: Client, job: Job, *, stale: bool) -> list[tuple[str, str]]:
+    """Why the job's last run failed, and why a run waits for a retry, if they can be read."""
+    fields = []
+    if job.last_run_state is RunState.FAILED:
+        with contextlib.suppress(ApiError), client._optional():
+            run = client.get_run(job.last_run, stale_ok=stale, with_archived=True)
+            fields.append(("last error", last_error(run) or run.state_reason))
+    if job.active_run_count > job.deferred_run_count:
+        with contextlib.suppress(ApiError), client._optional():
+            for run in islice(client.list_runs(job.name, "state=RETRY_WAIT", stale_ok=stale), 1):
+                fields.append(("retrying", f"{run.name} after {last_error(run) or 'a failure'}"))
+    return fields
+
+
+def begins(attempts: Iterable[Attempt]) -> list[int]:
+    """The indexes at which attempt numbers restart from 1: 0, and after each manual retry."""
+    return [0] + [
+        at
+        for at, (before, attempt) in enumerate(pairwise(attempts), start=1)
+        if attempt.number <= before.number and before.outcome is not AttemptOutcome.RELEASED
+    ]
+
+
+def _words(error: AttemptError | None) -> str:
+    return ": ".join(filter(None, (error.kind, summary(error.message)))) if error else ""
