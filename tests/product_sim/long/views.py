@@ -1,6 +1,7 @@
 """Checks of what users are shown. Forgetting may change an answer only to "unknown"."""
 
 from collections import Counter
+from dataclasses import replace
 from itertools import pairwise
 
 from tests.product_sim.long import memory
@@ -67,6 +68,8 @@ class Grid(View):
                     # An `after` run appears only at its nominal time, whatever it covers.
                     times = [time for time in times if row.scheduled or not time.is_covered]
                     times = [time for time in times if not memory.may_vanish(self.history, time)]
+                elif not row.scheduled:
+                    times = list(map(_without_merged_runs, times))
                 self._judge_cell(row.job, cell, times)
 
     def _judge_cell(self, job, cell, times):
@@ -77,6 +80,12 @@ class Grid(View):
         elif times and cell.state not in ("paused", "not_due"):
             is_true = any(self.may_show(time, cell.state) for time in times)
             assert is_true, f"{times} are shown as {cell.state or 'nothing'}"
+
+
+def _without_merged_runs(time):
+    """An `after` time shows its last result while a hold has merged its next run into another."""
+    own = [run for run in time.unfinished if run.shown.origin.inherited.nominal_time_ms == time.ms]
+    return replace(time, unfinished=own) if time.end_index else time
 
 
 class Audit(View):
