@@ -55,7 +55,7 @@ async def test_faults_of_a_running_cluster(tmp_path):
             await client.create_job(Job(name="j", handler="h"))
             await expect("warning queues default")
             await client.trigger("j")
-            await expect("failed queues default")
+            await expect("failed queues default", "warning stalls cluster")
             scratch.start_worker("w", slots=1)
             await expect("warning stalls default")  # The shell worker does not offer the handler.
             await client.delete_job("j", cancel_active_runs=True)

@@ -29,7 +29,7 @@ from tocsin._specs.subscription_words import (
     watches_only_alarms,
 )
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _plan, _stranded
+from tocsin.cli import _complete, _output, _plan, _stalls, _stranded
 from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
@@ -39,7 +39,6 @@ from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code
 from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
-from tocsin.cli.job import _stalls
 from tocsin.errors import ApiError, NotAllowed, NotFound, WaitTimeout
 from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
 from tocsin.workers.notify_payload import (

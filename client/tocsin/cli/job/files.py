@@ -425,7 +425,7 @@ def _validated(
     client: Client, documents: Sequence[Document], *, keep: bool
 ) -> Iterator[Applied | ApiError]:
     """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
-    refused = []
+    refused: list[tuple[str, ApiError]] = []
     stored = functools.cache(functools.partial(_suggest.job_names, client))
     for document, answer in zip(documents, _answers(client, documents, keep=keep), strict=True):
         if isinstance(answer, ApiError):

@@ -15,13 +15,12 @@ import click
 from tocsin._display import summary
 from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._json import as_json
 from tocsin.cli._names import parent_of
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
 from tocsin.cli._values import Parsed, usage_errors
-from tocsin.cli.job import _stalls
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.schedule import Cron
 from tocsin.types import (

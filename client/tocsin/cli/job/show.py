@@ -13,7 +13,7 @@ from tocsin._specs.job_params import describe
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._attempts import error_fields
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
@@ -27,7 +27,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli.job import _stalls, dismiss
+from tocsin.cli.job import dismiss
 from tocsin.cli.job._summary import (
     shown_after,
     shown_next,
