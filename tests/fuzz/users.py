@@ -152,8 +152,9 @@ def cancel_key(s):
             command = replace(command, keeps_earlier=s.chance(0.5))
         for _ in range(s.pick(1, 2)):
             s.apply(command)
-        if s.state.schema >= schemas.MARKS_KEYS:
-            s.apply(c.CancelKey(s.key(), run.job, s.pick("l", "never set"), ""))
+    if s.state.schema >= schemas.MARKS_KEYS and (job := s.some_job()):
+        for key in s.some(("k", "l", "never set"), 3):
+            s.apply(c.CancelKey(s.key(), job.name, key, ""))
 
 
 def reschedule(s):
