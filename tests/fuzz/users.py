@@ -298,7 +298,7 @@ ACTIONS = {
     delete_limits: 0.7,
     trigger: 5,
     reschedule: 0.5,
-    cancel_key: 0.5,
+    cancel_key: 1.5,
     update_runs: 1,
     change_runs: 3,
     sweep: 1,

@@ -3,6 +3,8 @@
 import json
 import re
 
+import aiohttp
+
 from tests.support.dashboard import Pages, dashboard
 from tocsin import Job
 
@@ -30,3 +32,27 @@ async def test_the_overview_offers_to_move_stranded_runs(monkeypatch):
         assert await cluster.client.move_runs(**json.loads(body)) == 1
         await cluster.advance("1m")
         assert "Stranded" not in await pages.page("/")
+
+
+async def test_a_bulk_retry_leaves_out_a_cancelled_key_unless_asked(monkeypatch):
+    async with dashboard(monkeypatch, "2025-03-01T12:00:00Z") as (cluster, url):
+        pages, client = Pages(cluster, url), cluster.client
+        await pages.create("a")
+        kept, other = [await client.trigger("a", key=key, delay="1d") for key in "kl"]
+        await client.cancel_by_key("a", "k")
+        await client.cancel_runs([other.name])
+        page = await pages.page("/runs")
+        assert re.findall(r'name="selected" value="([^"]+)', page) == [other.name]
+        assert page.count("(key cancelled)") == 1
+        assert "which was cancelled" in await pages.page(f"/runs/{kept.name}")
+
+        async def retry(**options):
+            body = {"filter": "*", "validateOnly": True, **options}
+            async with aiohttp.request(
+                "POST", f"{url}/v1/RunService/RetryRuns", json=body
+            ) as response:
+                answer = await response.json()
+                assert response.status == 200, answer
+            return int(answer["matchedCount"]), int(answer.get("cancelledKeyCount", 0))
+
+        assert [await retry(), await retry(includeCancelledKeys=True)] == [(1, 1), (2, 0)]
