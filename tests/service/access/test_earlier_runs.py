@@ -252,6 +252,19 @@ async def test_a_request_id_does_not_return_a_kept_jobs_earlier_run(kept):
     assert (error.reason, "manual-" in repr(error)) == ("REQUEST_ID_REUSED", False)
 
 
+@pytest.mark.parametrize("is_same_team", [False, True])
+async def test_a_new_grant_releases_the_runs_only_to_the_same_team(teams, is_same_team):  # noqa: F811
+    user = await teams.user("editor:red")
+    await user.create(JOB)
+    name = await user.trigger(JOB)
+    await teams.policy("red", [])
+    if not is_same_team:
+        await teams.user("editor:red")
+    await teams.policy("red", ["red"])
+    assert ("withheld" in (await teams.root.run(name)).state_reason) is not is_same_team
+    assert (await user.error("GetRun", name=name)).reason == "RUN_NOT_FOUND"
+
+
 async def test_reinstating_shows_and_starts_the_runs_again(teams):  # noqa: F811
     user = await teams.user("editor:red")
     await user.create(JOB)

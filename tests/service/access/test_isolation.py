@@ -128,7 +128,7 @@ async def test_runs_wait_while_their_queue_is_withdrawn(teams, red, monkeypatch)
     await until(lambda: replica.state.pending.get("red/tick", ()))
     await asyncio.sleep(0.2)
     assert not [each for each in proposed if isinstance(each, Grants)]
-    assert "queue red is not granted" in (await red.run("red/job/manual-1")).state_reason
+    assert "queue red is not granted" in (await teams.root.run("red/job/manual-1")).state_reason
     await teams.policy("red", ["red"])
     await session.lease()
     await until(lambda: len(replica.state.leases) == 2)

@@ -148,9 +148,12 @@ def plan(state: State, command: ApplyAccess) -> list[Change]:
     if command.reinstate:
         for mark in offboarding.undone(state, command.namespaces, changes, REINSTATE_WITHIN_MS):
             changes.append(Change(f"namespace {mark.namespace}: history reinstated", mark))
-    elif command.release_runs:
-        for mark in offboarding.released(state, command.namespaces):
-            changes.append(Change(f"namespace {mark.namespace}: earlier runs released", mark))
+    undone = {each.record.namespace for each in changes if isinstance(each.record, Offboarding)}
+    policies = [each for each in command.namespaces if each.name not in undone]
+    if not command.release_runs:
+        policies = offboarding.returning(state, policies, changes)
+    for mark in offboarding.released(state, policies):
+        changes.append(Change(f"namespace {mark.namespace}: earlier runs released", mark))
     return changes
 
 

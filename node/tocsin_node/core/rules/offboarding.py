@@ -3,7 +3,7 @@
 A mistake looks like a handover, so a mark is undone only on request, and only for the same team.
 
 A run that was created before the mark is "earlier". No newer work is merged into it, and it is
-"withheld" from workers until an admin releases it.
+"withheld" from workers until an admin releases it, or gives the same team a policy again.
 """
 
 from __future__ import annotations
@@ -56,6 +56,24 @@ def undone(
         )
         for mark in recent
         if teams.get(mark.namespace) == mark.team
+    ]
+
+
+def returning(
+    state: State, policies: Sequence[NamespacePolicy], changes: Changes
+) -> list[NamespacePolicy]:
+    """The new policies of namespaces that have exactly the team they had when they lost theirs."""
+    access = state.access
+    new = [
+        each
+        for each in policies
+        if withholds(state, each.name) and _is_empty(access.policy(each.name))
+    ]
+    teams = _teams(state, {each.name for each in new}, changes)
+    return [
+        each
+        for each in new
+        if not _is_empty(each) and teams.get(each.name) == access.offboarded[each.name].team
     ]
 
 

@@ -23,7 +23,9 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
         return "its job was deleted, and it is about to be cancelled"
     if state.moves.halts(run.name):
         return "its namespace is being moved to another shard"
-    if offboarding.is_withheld(state, run):
+    if offboarding.is_withheld(state, run) and not state.access.withholds(
+        run.template.queue, run.job
+    ):
         return offboarding.reason(run.job)
     if holds.is_held(state, run):
         return holds.reason(state, run.job)
