@@ -72,9 +72,13 @@ async def test_no_worker_is_reported_missing_while_a_fleet_returns(site, monkeyp
         assert "may still be returning" in text
         assert ">No worker<" not in text
         assert "tocsin worker shell" not in text
+        assert "no worker takes its runs" not in text
     monkeypatch.setattr(paces, "CONNECT_MS", 0)  # The next leader waits for nobody.
     await site.cluster.kill_leader()
-    for text in await views():
+    doctor, *others = await views()
+    assert "returning" not in doctor
+    assert "no worker takes its runs" in doctor
+    for text in others:
         assert "returning" not in text
         assert ">No worker<" in text or "tocsin worker shell" in text
 
