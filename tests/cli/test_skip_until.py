@@ -329,3 +329,11 @@ def test_the_plan_counts_the_timers_and_runs_that_it_cancels(site):
     site.client.trigger_many(["a", *[Trigger("a", at=at(2))] * 2])
     site.restore(at(5, 30))
     assert "skip default/a: 3 runs (2 timers)" in site(f"{SKIP} --dry-run").stdout
+
+
+def test_a_covered_success_does_not_hide_handled_times_in_the_grid(site):
+    site.job("a", "0 1-5 * * *")
+    site.restore(at(5, 30))
+    finish(site)
+    (cell,) = site.client.job_grid("a", at(0), at(6), period="day").rows[0].cells
+    assert (cell.state, cell.succeeded_count) == ("handled", 2)

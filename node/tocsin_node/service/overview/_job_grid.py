@@ -32,7 +32,9 @@ DIAGNOSED_MAX = 1_000  # most waiting runs for which the grid looks up what bloc
 STRETCHES_PER_STEP = 16
 _EARLIEST_MS, _LATEST_MS = 365 * DAY_MS, 2_932_000 * DAY_MS  # the years 1971 and 9997
 
-_ORDER = (*ORDER[: ORDER.index("not_due")], "covered", *ORDER[ORDER.index("not_due") :])
+_NOT_DUE = ORDER.index("not_due")
+# "covered" is a success, so it must not hide a time that has no result.
+_ORDER = tuple(dict.fromkeys((*ORDER[:_NOT_DUE], "handled", "covered", *ORDER[_NOT_DUE:])))
 _RANK = {state: rank for rank, state in enumerate(_ORDER)}
 
 
