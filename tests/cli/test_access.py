@@ -28,7 +28,9 @@ def test_every_quota_of_the_cluster_can_be_set():
 def test_grant_sets_only_the_given_settings(tocsin, client, options, expected):
     applied = []
     client.get_access = AccessPolicy
-    client.apply_access = lambda policy, merge: applied.extend(policy.namespaces) or []
+    client.apply_access = lambda policy, merge, release_runs: (
+        applied.extend(policy.namespaces) or []
+    )
     assert tocsin("access", "grant", "a", *options.split()).exit_code == 0
     assert applied == [NamespacePolicy("a", **expected)]
 
@@ -46,7 +48,7 @@ def test_grant_sets_only_the_given_settings(tocsin, client, options, expected):
 )
 def test_grant_warns_about_a_namespace_that_looks_mistyped(tocsin, client, arguments, warning):
     client.get_access = lambda: AccessPolicy(namespaces=[NamespacePolicy("billing", ["billing"])])
-    client.apply_access = lambda policy, merge: ["changed"]
+    client.apply_access = lambda policy, merge, release_runs: ["changed"]
     result = tocsin("access", "grant", *arguments.split())
     assert (result.exit_code, result.stderr) == (0, warning)
 

@@ -28,6 +28,9 @@ def test_a_timer_is_set_found_and_cancelled_by_its_key(tocsin):
     tocsin(f"{line} 1h")
     tocsin("run cancel remind --key other")
     done = tocsin("run retry --filter * --yes -o json")
+    counts = {"matchedCount": "0", "changedCount": "0", "supersededCount": "1"}
+    assert (done.exit_code, json.loads(done.stdout)) == (0, counts | {"cancelledKeyCount": "1"})
+    done = tocsin("run retry --filter * --include-cancelled-keys --yes -o json")
     assert (done.exit_code, json.loads(done.stdout)) == (
         0,
         {"matchedCount": "1", "changedCount": "1", "supersededCount": "1"},

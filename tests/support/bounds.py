@@ -188,6 +188,7 @@ EXEMPT = {
         "rules.runs._RETRIES_WHEN_DUE",
     ],
     "a unit": ["model.DAY_MS", "model.SECOND_MS"],
+    "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],
     "a marker": [
         "rules.capacity.UNLIMITED",
         "sharding.HOME",
