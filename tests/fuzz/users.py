@@ -250,7 +250,8 @@ def cancel_backfill(s, job=None):
         return
     if s.state.schema >= c.CancelBackfills.schema:
         others = tuple(name for name in s.state.jobs if m.namespace_of(name) == s.namespace)
-        s.apply(c.CancelBackfills(s.key(), job.name, others))
+        keeps = s.state.schema >= 9 and s.state.index % 2 == 0
+        s.apply(c.CancelBackfills(s.key(), job.name, others, keeps))
     elif change := backfills.of_job(s.state, job.name):
         s.apply(c.EndBackfill(s.key(), change.id, True))
 

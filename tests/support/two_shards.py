@@ -20,6 +20,11 @@ FILES = {
     *(f"service.access.test_{name}" for name in ("isolation", "needs", "params", "usage")),
     "web.test_api",
 }
+# Single tests of other files.
+TESTS = {
+    "test_an_earlier_run_starts_only_after_the_advised_release",
+    "test_a_watch_does_not_name_the_earlier_run_that_a_run_waits_for",
+}
 # These keep all their namespaces in shard 1.
 TOGETHER = {
     "test_lists_and_watches_show_only_permitted_namespaces": "a tie",
@@ -79,7 +84,7 @@ class TwoShards(api.ServerCluster):
 def pytest_generate_tests(metafunc):
     file, name = metafunc.module.__name__.removeprefix("tests."), metafunc.function.__name__
     has_one_node = "tmp_path" in metafunc.fixturenames and "three" not in metafunc.fixturenames
-    if file in FILES and has_one_node and name not in ONE_SHARD_ONLY:
+    if (file in FILES or name in TESTS) and has_one_node and name not in ONE_SHARD_ONLY:
         layouts = ["one-shard", pytest.param("two-shards", marks=pytest.mark.slow)]
         metafunc.parametrize("layout", layouts, indirect=True)
 

@@ -1070,8 +1070,9 @@ class Stall(_message.Message):
     REPAIRS_FAILURE_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """`queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an edit),
-    `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held` or `auto_paused`. Later releases
-    may add kinds.
+    `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused` or `withheld`
+    (after an offboarding). `ListStallsRequest` describes the kinds that its options return instead,
+    such as `blocked_unwatched`. Later releases may add kinds.
     """
     subject: _builtins.str
     """The queue, namespace or upstream job that needs attention."""

@@ -108,7 +108,7 @@ class Backfills(LeaderLoop):
             wanted = order.at_once - sum(1 for _ in reruns.unfinished(state, change.id, part.job))
             if (room := reruns.room(state, part.job, part.time_at(part.created), wanted)) > 0:
                 return RerunTimes(change.id, part.job, part.created, room)
-        wanted = order.at_once - len(rules.unfinished(state, order.job))
+        wanted = order.at_once - rules.occupied_count(state, change, order.job)
         room = reruns.room(state, order.job, rules.after_ms(change) + 1, wanted)
         if room <= 0:
             return None

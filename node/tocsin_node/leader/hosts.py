@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
 from tocsin_node.core.model import Overlap, Run, RunState
-from tocsin_node.core.rules import holds, hosts
+from tocsin_node.core.rules import holds, hosts, offboarding
 from tocsin_node.core.rules.children import HOST_ABSENT
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
 from tocsin_node.core.rules.sharding import halts
@@ -168,6 +168,7 @@ class Hosts(LeaderLoop):
             if state.moves.halts(key[0]):
                 continue
             lane = [state.runs[name] for name in state.families.lanes.get(key, ())]
+            lane = [run for run in lane if run.lease or not offboarding.is_withheld(state, run)]
             for run, end in self._ends(key[1], lane):
                 ends[run.name.rpartition("@")[0], end].append(run.name)
                 count += 1

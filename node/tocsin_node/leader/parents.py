@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from tocsin_node.core.command import AdvanceParent
 from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.result import Applied
-from tocsin_node.core.rules import holds, parents
+from tocsin_node.core.rules import holds, offboarding, parents
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.ready import sequence_number
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -27,9 +27,9 @@ COMMAND_COST = 5
 STARTS_MAX = parents.STEP // COMMAND_COST  # most parents that one batch can start
 
 # The key of a group of waiting parent runs that the same conditions keep from starting: (job
-# version, pause). `pause` is normally 0. For runs that were triggered during a `job pause --hold`,
-# and so may start despite it, `pause` is the log index of that pause.
-_Group = tuple[int, int]
+# version, pause, is withheld). `pause` is normally 0. For runs that were triggered during a
+# `job pause --hold`, and so may start despite it, `pause` is the log index of that pause.
+_Group = tuple[int, int, bool]
 _Item = tuple[int, int, str]  # a waiting parent run: its start time, a tie-breaker and its name
 
 
@@ -49,7 +49,8 @@ class _Waiting:
         known = self._places.get(run.name)
         self.remove(run.name)
         is_exempt = holds.is_holding(state, run.job) and not holds.is_held(state, run)
-        group = run.version, state.pauses[run.job].hold_index if is_exempt else 0
+        pause = state.pauses[run.job].hold_index if is_exempt else 0
+        group = run.version, pause, offboarding.is_withheld(state, run)
         time_ms = run.ready_time_ms if run.ready_time_ms > now_ms else run.due_time_ms
         number = known[1][1] if known else sequence_number(run.origin, next(self._numbers))
         item = time_ms, number, run.name
@@ -185,13 +186,16 @@ class Parents(LeaderLoop):
 
     def _startable(self, job: str) -> Iterator[tuple[str, int] | None]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        groups = self._waiting.by_job.get(job, {}).values()
-        for items in sorted(group[:STARTS_MAX] for group in groups):
+        groups = self._waiting.by_job.get(job, {}).items()
+        for items, is_withheld in sorted((group[:STARTS_MAX], key[2]) for key, group in groups):
             for _, _, name in items:
                 run = state.runs.get(name)
                 if run is None or run.state is not RunState.PENDING:
                     self._waiting.remove(name)
                     self._changed[job] = None
+                    continue
+                if offboarding.is_withheld(state, run) != is_withheld:
+                    self._watch(run)  # An offboarding or a release has changed its group.
                     continue
                 if (at_ms := run.ready_time_ms) > now_ms:
                     self._due[job] = min(at_ms, self._due.get(job, at_ms))

@@ -51,6 +51,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service._sweeps import SLICE_RUNS, SweepRequest, Sweeps
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Caller, Role
+from tocsin_node.service.access.earlier import hide_earlier
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import export as archived_export
@@ -576,6 +577,7 @@ class RunService(ServiceBase):
             self._watches.add(watch)
             try:
                 async for frame in self._frames(watch):
+                    await hide_earlier(frame, self._replica, context)
                     yield frame
             finally:
                 self._watches.discard(watch)

@@ -164,6 +164,37 @@ async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
     assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"
 
 
+async def test_a_watch_does_not_name_the_earlier_run_that_a_run_waits_for(kept):
+    await command(kept.teams, "access grant red --release-runs")
+    session = await (await kept.teams.user("worker:red")).work("red")
+    assert (await session.lease()).run == WAITING
+    await kept.new.trigger(JOB)
+    (run,) = (await kept.new.call("WatchRuns", parent=JOB)).runs
+    assert run.state_reason.startswith("waits for run (an earlier team's run)")
+    assert await mentions(kept.new) == set()
+
+
+@pytest.mark.parametrize("at_once", [1, 2])
+async def test_the_next_teams_backfills_ignore_the_earlier_teams_runs(teams, at_once):  # noqa: F811
+    """With 1, the earlier backfill has not ended."""
+    state = state_of(teams)
+    job = await teams.root.create(JOB, schedules=[{"cron": "@daily"}])
+    days = {"from_time": {"seconds": job.create_time.seconds - 2 * 86_400}, "again": True}
+    order = {"name": JOB, "max_concurrent_runs": at_once, **days}
+    await teams.root.call("BackfillJob", request_id="secret", **order)
+    await until(lambda: len(state.waiting) == at_once)
+    earlier, new = set(state.waiting), await hand_over(teams)
+    await new.call("CancelBackfill", name=JOB)
+    assert set(state.waiting) == earlier
+    await new.call("BackfillJob", **order)
+    await until(lambda: len(state.waiting) == 2 * at_once)
+    assert (await new.call("GetBackfill", name=JOB)).backfill.unfinished_count == at_once
+    await new.call("CancelBackfill", name=JOB)
+    assert set(state.waiting) == earlier
+    await teams.root.call("CancelBackfill", name=JOB)
+    assert not state.waiting
+
+
 async def test_skipping_a_hold_cancels_no_earlier_run(kept):
     await kept.new.call("PauseJob", name=JOB, hold=True)
     await kept.new.call("ResumeJob", name=JOB, skip=True)

@@ -161,6 +161,7 @@ class CancelBackfills(Command, frozen=True, tag=53):
     request: RequestKey
     name: str
     downstream: tuple[str, ...]  # the downstream jobs whose runs the caller may cancel
+    keeps_earlier: Annotated[bool, Since(9)] = False  # skip the runs from before an offboarding
 
 
 class BeginRepair(Command, frozen=True, tag=54):

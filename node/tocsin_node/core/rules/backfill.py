@@ -35,7 +35,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, capacity, checks, needs, reruns, runs
+from tocsin_node.core.rules import bulk, capacity, checks, needs, offboarding, reruns, runs
 from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.runs import in_creation_order, put_run, remove_run
@@ -100,6 +100,14 @@ def unfinished(state: State, name: str) -> list[str]:
     return [run for run in names if state.runs[run].cause is Cause.BACKFILL]
 
 
+def occupied_count(state: State, change: BulkOperation, name: str) -> int:
+    """How many runs count toward `at_once`. Withheld runs delay only an earlier team's backfill."""
+    names = unfinished(state, name)
+    if state.access.is_earlier(name, change.time_ms):
+        return len(names)
+    return sum(not offboarding.is_withheld(state, state.runs[run]) for run in names)
+
+
 def wait_note(state: State, name: str) -> str:
     """A note for users if a job's active backfill cannot create runs; otherwise ""."""
     if (refused := reruns.params_refusal(state, name)) and of_job(state, name):
@@ -156,7 +164,7 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
     edges = (after_ms(change), *times, min(order.to_ms, job.mark_time_ms) + 1)
     if not times or any(one >= other for one, other in itertools.pairwise(edges)):
         return Rejected(Reason.STALE_PLAN, f"backfill {change.id} has already passed that time")
-    if len(unfinished(state, job.name)) + len(times) > order.at_once:
+    if occupied_count(state, change, job.name) + len(times) > order.at_once:
         return Rejected(
             Reason.BLOCKED, f"backfill {change.id} already has {order.at_once} active runs"
         )
@@ -318,6 +326,8 @@ def cancel_backfills(state: State, command: CancelBackfills) -> Result:
         return known
     jobs = {command.name, *command.downstream}
     names = [run for run in waiting_runs(state, command.name) if state.runs[run].job in jobs]
+    if command.keeps_earlier:
+        names = [run for run in names if not offboarding.is_earlier(state, state.runs[run])]
     _cancel_runs(state, names)
     change = of_job(state, command.name) or of_job(state, command.name, over=True)
     if change is not None and names:

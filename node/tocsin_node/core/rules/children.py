@@ -91,7 +91,7 @@ def excluded_by(state: State, run: Run) -> str | None:
         if other.state is _LEASED:
             return other.name
         if other.state is RunState.RETRY_WAIT and run.state is RunState.PENDING:
-            is_set_aside = holds.is_held(state, other) or passed_by(state, other)
+            is_set_aside = holds.is_held_back(state, other) or passed_by(state, other)
             if state.schema < schemas.PASSES_HELD_PARENTS or not is_set_aside:
                 return other.name
     return None

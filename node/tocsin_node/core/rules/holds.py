@@ -174,7 +174,7 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     """
     if not (is_holding(state, run.job) or offboarding.withholds(state, run.job)):
         return False
-    if len(own.active) > HELD_MAX or _is_stopped(state, run):
+    if len(own.active) > HELD_MAX or is_held_back(state, run):
         return False
     if own.held and (
         state.schema < schemas.PASSES_HELD_PARENTS or _running_children(state, run.job)
@@ -183,10 +183,10 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
     if not run.is_parent and 0 < own.max_held <= own.held:
         return False  # the job's started parents already use up its `max_concurrent`
     others = map(state.runs.__getitem__, own.active)
-    return all(other.lease is None and _is_stopped(state, other) for other in others)
+    return all(other.lease is None and is_held_back(state, other) for other in others)
 
 
-def _is_stopped(state: State, run: Run) -> bool:
+def is_held_back(state: State, run: Run) -> bool:
     return is_held(state, run) or offboarding.is_withheld(state, run)
 
 

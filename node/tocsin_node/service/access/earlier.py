@@ -21,8 +21,8 @@ from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access.caller import ALL, Caller, Role
 from tocsin_node.service.context import CallContext
 
-_NAMES = frozenset({"run", "runs", "blocked_by", "upstream"})
-_TEXTS = frozenset({"reason", "state_reason", "message", "text", "fix"})
+_NAMES = frozenset({"run", "runs", "blocked_by", "upstream", "shortened_run"})
+_TEXTS = frozenset({"reason", "state_reason", "message", "text", "fix", "waits_for"})
 _RUN_NAME = re.compile(r"[\w.-]+/[\w.-]+/[\w.~@-]*[\w-]")
 # These repeat a name that the caller sent, or hold what a handler wrote.
 _UNCHANGED = run_pb2.ItemResult, run_pb2.Attempt, log_pb2.LocateLogResponse

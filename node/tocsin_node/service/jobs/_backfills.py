@@ -79,7 +79,7 @@ class Backfills(ServiceBase):
         if (index := self._repeated(key)) is not None:
             repeat = self._progress(index, context.caller)
             if index not in self._replica.state.wide:
-                repeat = _unrecorded(self._replica.state, name) or repeat
+                repeat = _unrecorded(self._replica.state, name, context.caller) or repeat
             repeat.id, repeat.job, repeat.repeated = index, name, True
             return job_pb2.BackfillJobResponse(backfill=repeat)
         job = self._replica.state.job(name)
@@ -222,14 +222,16 @@ class Backfills(ServiceBase):
             if state.job(name) is None or self._repeated(key) is not None:
                 return Known(self._newest(name, caller))
             change = rules.of_job(state, name)
-            jobs = {state.runs[run].job for run in rules.waiting_runs(state, name)}
+            waiting = [state.runs[run] for run in rules.waiting_runs(state, name)]
+            jobs = {run.job for run in waiting}
+            keeps = any(caller.is_hidden(state, run) for run in waiting)
             if change is not None and change.id in state.reruns:
                 jobs.update(part.job for part in state.reruns[change.id].jobs)
             if change is None and not any(map(caller.operates, jobs)):
                 return Known(self._newest(name, caller))
-            if change is None or state.schema >= schemas.CANCELS_ENDED_BACKFILLS:
+            if change is None or keeps or state.schema >= schemas.CANCELS_ENDED_BACKFILLS:
                 downstream = sorted(filter(caller.operates, jobs - {name}))
-                return commands.CancelBackfills(key, name, tuple(downstream))
+                return commands.CancelBackfills(key, name, tuple(downstream), keeps)
             # `EndBackfill` cancels the runs of every job in the backfill, so the caller must be an
             # operator of all of them.
             if not all(map(caller.operates, jobs)):
@@ -267,7 +269,7 @@ class Backfills(ServiceBase):
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
         change = rules.of_job(self._replica.state, name, over=True)
         if change is None:
-            return _unrecorded(self._replica.state, name)
+            return _unrecorded(self._replica.state, name, caller)
         return self._progress(change.id, caller)
 
     def _progress(self, id_: int, caller: Caller) -> job_pb2.Backfill:
@@ -275,7 +277,8 @@ class Backfills(ServiceBase):
         if change is None:  # the backfill ended long ago, and its record was evicted
             return job_pb2.Backfill(id=id_)
         state, job = self._replica.state, Order.read(change.subject).job
-        unfinished = len({*rules.unfinished(state, job), *reruns.downstream_runs(state, id_)})
+        names = {*rules.unfinished(state, job), *reruns.downstream_runs(state, id_)}
+        unfinished = sum(not caller.is_hidden(state, state.runs[run]) for run in names)
         parts = state.reruns[id_].jobs if id_ in state.reruns else ()
         proto = _proto(change, parts, unfinished=unfinished)
         if not parts:
@@ -286,9 +289,10 @@ class Backfills(ServiceBase):
         return proto
 
 
-def _unrecorded(state: State, name: str) -> job_pb2.Backfill | None:
+def _unrecorded(state: State, name: str, caller: Caller) -> job_pb2.Backfill | None:
     """Describes the unfinished runs of a job's backfills whose records were dropped, if any."""
     runs = [state.runs[run] for run in rules.own_unfinished(state, name)]
+    runs = [run for run in runs if not caller.is_hidden(state, run)]
     times = [run.nominal_time_ms or 0 for run in runs]
     return _of_runs(Order(name, min(times), max(times), 0, ""), (), runs) if runs else None
 
