@@ -8,6 +8,7 @@ import pytest
 from tests.support.losses import KEPT_FILE, site  # noqa: F401
 from tocsin import Worker
 from tocsin.cli.job import _prune
+from tocsin.types import Job, Notify
 
 # ruff: noqa: F811
 
@@ -59,6 +60,37 @@ async def test_a_file_takes_over_a_subscription_that_it_stores(shared):
     shared.tocsin("job apply -f -", "job: red/chat\nhandler: work\nnotify_on: overdue\n")
     shared.tocsin(f"job apply {PRUNE} --yes")
     assert await shared.names() == {"kept", *OTHERS} - {"chat"}
+
+
+@pytest.mark.parametrize("method", ["create_job", "apply_job", "apply_jobs"])
+async def test_a_prune_leaves_a_subscription_that_a_program_stores(site, method):
+    job = Job(name="red/own", handler="work", notify=Notify(["OVERDUE"]))
+    await getattr(site.client, method)([job] if method == "apply_jobs" else job)
+    assert not (await site.client.apply_job(job)).changed
+    assert not (await site.client.apply_jobs([job]))[0].changed
+    assert "tocsin.owner: application" in site.tocsin("job export red/own").stdout
+    await site.client.cancel_matching("*")
+    site.tocsin(f"job apply {PRUNE} --yes")
+    assert await site.names() == {"kept", "own"}
+
+
+async def test_edits_leave_a_subscription_to_the_file_that_stored_it(site):
+    file = "job: red/chat\nhandler: work\nnotify_on: overdue\n"
+    site.tocsin("job apply -f -", file)
+    assert not (await site.client.apply_job(await site.client.get_job("red/chat"))).changed
+    await site.client.update_job("red/chat", description="edited")
+    site.tocsin("job update red/chat --description ''")
+    assert (await site.client.get_job("red/chat")).labels == {}
+    site.tocsin("job diff -f -", file)
+
+
+@pytest.mark.parametrize("more", ["", "description: changed\n"])
+async def test_the_plan_of_a_prune_names_the_jobs_that_it_resumes(site, more):
+    site.tocsin(f"job apply {PRUNE} --yes", code=1)
+    await site.client.apply_job("red/extra", handler="work")
+    file = f"{KEPT_FILE}---\njob: red/busy\nhandler: work\nkeep_runs: 3\n{more}"
+    assert "resume red/busy" in site.tocsin(f"job apply {PRUNE} --yes", file).stderr
+    assert not (await site.client.get_job("red/busy")).paused
 
 
 async def test_undoing_a_deploy_removes_its_jobs_and_keeps_every_owner(shared):

@@ -61,7 +61,7 @@ async def test_an_automatic_hold_keeps_a_persons_cause_and_note(team):
     await team.client.resume_job("ops")
     await team.cluster.advance("1m")
     assert [event.kind for event in team.events] == ["AUTO_PAUSED"]
-    assert await pruned(team) == {"a"}
+    assert await pruned(team) == {"a", "ops"}  # A prune leaves a program's subscription.
 
 
 async def test_the_clusters_notes_can_be_reworded(team, monkeypatch):

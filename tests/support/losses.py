@@ -98,5 +98,5 @@ async def site(monkeypatch, tmp_path):
         await site.create("red/busy", timers=3)
         await site.create("red/idle")
         await site.create("red/kept", schedules=[Cron("@yearly")])
-        await site.create("red/ops", notify=Notify(["OVERDUE"]))
+        await site.create("red/ops", notify=Notify(["OVERDUE"]), labels={"tocsin.owner": ""})
         yield site

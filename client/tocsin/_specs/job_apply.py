@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
+from tocsin._specs.job_owners import from_file
 from tocsin._specs.job_related import Related
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy
@@ -83,6 +84,7 @@ def _validated(
     Args:
         names: full names of all jobs in the files, which have no dependency cycle.
     """
+    job = from_file(job)
     validate = partial(
         client.apply_job, validate_only=True, related=related, keep_paused_times=keep
     )
@@ -118,7 +120,7 @@ def store_all(
     for layer in layers(documents):
         for chunk in _chunks(layer):
             answers = client.apply_jobs(
-                (document.job for document in chunk),
+                (from_file(document.job) for document in chunk),
                 check=False,
                 keep_paused_times=keep_paused_times,
             )

@@ -31,6 +31,19 @@ def with_owner(job: Job, owner: str) -> Job:
     return replace(job, labels=labels) if len(labels) <= LABELS_MAX else job
 
 
+def from_file(job: Job) -> Job:
+    """Marks a subscription so that the client stores it without adding an owner."""
+    return job if job.notify is None else replace(job, labels={OWNER_LABEL: "", **job.labels})
+
+
+def subscription_to_store(job: Job, *, is_new: bool) -> Job:
+    """Gives a program's subscription its owner. An edit of a stored one keeps the owner it has."""
+    if job.labels.get(OWNER_LABEL) == "":
+        return replace(job, labels={k: v for k, v in job.labels.items() if k != OWNER_LABEL})
+    is_edit = job.create_time is not None and not is_new
+    return job if is_edit or owner_label(job) else with_owner(job, APPLICATION)
+
+
 def owner_label(job: Job) -> tuple[str, str] | None:
     """The label that names an owner other than job files. Jobs from before 0.6.0 may lack it."""
     return next(((k, job.labels[k]) for k in (APP_LABEL, OWNER_LABEL) if job.labels.get(k)), None)

@@ -21,7 +21,7 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
-from tocsin.client._handlers import job_of
+from tocsin.client._handlers import job_of, owned
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
@@ -78,7 +78,7 @@ class JobCalls(RunCalls):
             2027-01-01 06:00:00+00:00
         """
         request = job_pb2.CreateJobRequest(
-            job=_convert.to_job(job),
+            job=_convert.to_job(owned(job, is_new=True)),
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
@@ -133,7 +133,7 @@ class JobCalls(RunCalls):
         """
         wanted = job_of(job, handler, schedule, args, fields)
         request = job_pb2.UpdateJobRequest(
-            job=_convert.to_job(wanted),
+            job=_convert.to_job(owned(wanted)),
             allow_missing=True,
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
@@ -251,7 +251,7 @@ class JobCalls(RunCalls):
         results: list[JobResult] = []
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
         try:
-            for number, batch in enumerate(_batches(jobs)):
+            for number, batch in enumerate(_batches(map(owned, jobs))):
                 batch.keep_paused_times = keep_paused_times
                 if (warnings := await self._prepare(batch)) and check is not False:
                     log.warning("a job is a script: %s", *warnings)

@@ -146,6 +146,7 @@ def confirm(
     client: Client,
     obsolete: Sequence[Job],
     results: Sequence[JobResult],
+    edits: Iterable[Applied],
     warnings: Iterable[str],
     *,
     yes: bool,
@@ -156,6 +157,7 @@ def confirm(
         for result in results
         if result.created or result.changed
     ]
+    steps += (f"resume {name}" for name in returning(client, edits))
     lost = count(client, obsolete)
     _plan.review(
         [*steps, *(f"delete {job.name}{caveat(job, lost[job.name])}" for job in obsolete)],

@@ -35,7 +35,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
-from tocsin._specs.job_owners import APP_LABEL, edit_warnings
+from tocsin._specs.job_owners import APP_LABEL, edit_warnings, from_file
 from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
@@ -166,7 +166,7 @@ def apply(
         replaced += [f"warning: {text}" for text in emptied if dry_run]
         if not tried_only:
             if obsolete:
-                _prune.confirm(client, obsolete, results, emptied, yes=yes)
+                _prune.confirm(client, obsolete, results, edits, emptied, yes=yes)
             advance = Progress("stored", len(documents)).advance
             results = store_all(client, documents, advance, keep_paused_times=keep_paused_times)
         if all(result.ok for result in results):
@@ -401,9 +401,8 @@ def _defaults(client: Client, job: Job) -> Job | None:
         # The namespace may have no grant for the default queue, and subscriptions have their own
         # default overlap policy.
         minimal = Job(name=job.name, handler=job.handler, queue=job.queue, notify=job.notify)
-        return replace(
-            client.apply_job(minimal, validate_only=True).job, queue="default", notify=None
-        )
+        defaults = client.apply_job(from_file(minimal), validate_only=True).job
+        return replace(defaults, queue="default", notify=None)
     except NotAllowed:
         return None
 
