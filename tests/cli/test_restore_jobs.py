@@ -374,3 +374,17 @@ def test_the_last_step_gives_a_paused_job_its_own_pause_back(site, tmp_path):
     assert pauses() == before | ended
     site.advance(at(6))
     assert {name for name, (cause, *_) in pauses().items() if cause} == {"plain", "paused-again"}
+
+
+def test_timers_that_come_due_between_the_steps_are_not_lost(site, tmp_path):
+    restore = with_timers(site, tmp_path, ["a", None])
+    site(restore)
+    assert sent(site) == []
+    assert site.json(f"{restore} --timers")["lostRuns"] == []
+    site.advance(5)
+    assert not site.calls
+    assert not site.json(f"{restore} --timers")["changes"]
+    site(f"{restore} --resume")
+    site.advance(5)
+    assert not site.json(f"{restore} --timers")["changes"]
+    assert sorted(str(arguments["timer"]) for _, arguments in site.calls) == ["None", "a"]

@@ -85,13 +85,18 @@ class Returning:
         return old.paused and not (old.resume_time and old.resume_time <= self._now)
 
     def _future_timers(self, saved: SavedJob) -> dict[str, Trigger]:
-        return {name: one for name, one in saved.timers.items() if one.at and one.at > self._now}
+        """The timers that cannot have run: all that are due after the restore's hold began."""
+        job, since = self.live.get(saved.job.name), self._now
+        is_held = job and (job.held_for_restore or job.paused_by is PauseCause.RESTORE)
+        if job and is_held and not self._is_older:
+            since = job.create_time or since
+        return {name: one for name, one in saved.timers.items() if one.at and one.at > since}
 
     def timer_count(self) -> int:
         return sum(len(self._future_timers(each)) for each in self._deleted)
 
     def lost_runs(self) -> Iterator[str]:
-        """The unfinished runs of the backup that were due by now. They may have run."""
+        """The unfinished runs of the backup that do not come back, because they may have run."""
         for each in self._deleted:
             yield from each.other_runs
             yield from sorted(each.timers.keys() - self._future_timers(each).keys())
@@ -213,7 +218,7 @@ class Returning:
             keys = (one.key or one.request_id or "" for one in unknown)
             plan.warn(f"these keys of {name} may have been used or cancelled since", keys)
             if triggers:
-                first = shown_instant(min(one.at for one in triggers if one.at))
+                first = shown_instant(min(one.at or self._now for one in triggers))
                 detail = f"{len(triggers):,}, the first due {first}"
                 apply = partial(self._set, triggers, include_unknown)
                 plan.changes.append(Change("set timers of", name, apply, detail))
@@ -238,6 +243,8 @@ class Returning:
         used, found = set(keys.values()), []
         for name in names:
             each = saved.timer_for(name, job)
+            if each.at and each.at <= self._now:  # A past time would start despite the hold.
+                each = replace(each, at=None, delay="1s")
             # The cluster may remember the first request ID, and would take it for a repeat.
             id_ = "restored-" + hashlib.sha256(f"{name} {job.uid}".encode()).hexdigest()[:32]
             if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):

@@ -37,7 +37,8 @@ def after_restore(story, lost, restore_ms):
     _needs(story)
 
 
-def after_restore_jobs(story, lost, saved, earlier, timers_ms):
+def after_restore_jobs(story, lost, saved, earlier, *, timers_ms, since_ms):
+    """Timers return if they are due after `since_ms`: when the hold began, if it still lasts."""
     _keys(story, lost, float("inf"))
     _triggers(story, lost)
     counts = Counter((call.number, call.part) for call in story.sim.calls)
@@ -47,7 +48,7 @@ def after_restore_jobs(story, lost, saved, earlier, timers_ms):
         first = next(each for each in reversed(own) if each is own[0] or not each.keeps)
         uses = [each for each in story.requests if (each.job, each.key) == (timer.job, timer.key)]
         uses = uses if timer.key else []
-        if first.due_ms <= timers_ms or any(each.time_ms < timers_ms for each in uses):
+        if first.due_ms <= since_ms or any(each.time_ms < timers_ms for each in uses):
             expected = {0}
         elif any(not each.keeps for each in uses):
             was_due = all(each.keeps or each.time_ms > first.due_ms for each in uses)

@@ -88,7 +88,7 @@ class Story:
         sim.pass_time(self._delay_ms() // 3)
         lost, earlier = rules.Lost(sim, {}), self.requests
         self._forget()
-        timers_ms = []
+        timers_ms, since_ms, is_held = [], sim.now_ms, True
         for step in "jobs", *rng.sample(("timers", "timers", "resumes"), 3):
             sim.note(f"restore-jobs: {step}")
             found = Returning(self.client, saved)
@@ -97,10 +97,15 @@ class Story:
             sim.require(not plan.refused, f"Command: restore-jobs refused {plan.refused}")
             for change in plan.changes:
                 change.apply()
+            if step == "timers" and not (timers_ms or is_held):
+                since_ms = sim.now_ms
             timers_ms += [sim.now_ms] * (step == "timers")
+            is_held = is_held and step != "resumes"
             self._continue(3, [f"{team}/remind"])
         self._finish()
-        rules.after_restore_jobs(self, lost, saved, earlier, timers_ms[0])
+        rules.after_restore_jobs(
+            self, lost, saved, earlier, timers_ms=timers_ms[0], since_ms=since_ms
+        )
 
     # Phases
 
