@@ -20,7 +20,7 @@ from tocsin.cli._progress import Progress
 from tocsin.cli.token import show_changes
 from tocsin.client._access import team_of
 from tocsin.errors import FailedPrecondition, NotFound
-from tocsin.types import QueueKind
+from tocsin.types import Job, QueueKind
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -220,8 +220,23 @@ def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:
             plan.steps[f"delete job {job.name} with its runs"] = partial(
                 client.delete_job, job.name, cancel_active_runs=True
             )
-        elif not job.paused:
-            plan.steps[f"pause job {job.name}"] = partial(client.pause_job, job.name, "offboarded")
+        else:
+            # A pause alone does not stop the runs that another team's job starts.
+            outside = any(not each.startswith(f"{team}/") for each in comes_after(job))
+            hold = outside and bool(job.after)
+            if not job.paused or job.resume_time or (hold and not job.held):
+                plan.steps[f"pause job {job.name}"] = partial(_pause, client, job, hold=hold)
+
+
+def _pause(client: Client, job: Job, *, hold: bool) -> None:
+    """Pausing again removes the end of an earlier pause, and keeps its hold."""
+    note = job.pause_note or "offboarded"
+    try:
+        client.pause_job(job.name, note, hold=hold)
+    except FailedPrecondition as error:
+        if error.reason != "SCHEMA_TOO_OLD":
+            raise
+        client.pause_job(job.name, note)
 
 
 def _plan_history(plan: Plan, client: Client, team: str, *, has_policy: bool) -> None:
