@@ -154,3 +154,14 @@ def test_doctor_suggests_a_sender_for_a_queue_of_notifications():
         fixes = {(each.check, each.subject): each.fix for each in _survey._survey_work(settings)}
     assert "tocsin worker shell --queue default" in fixes["queues", "default"]
     assert fixes["queues", "notifications"].endswith("tocsin worker notify --queue notifications")
+
+
+def test_doctor_names_every_worker_of_a_queue_that_also_has_a_subscription():
+    with Cluster.embedded(now="2027-01-01T00:00:00Z") as cluster:
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        for words in "job create job --command true", "notification create ops --destination team":
+            line = f"{words} --queue shop".split()
+            assert CliRunner().invoke(cli, line, obj=settings).exit_code == 0
+        fixes = {(each.check, each.subject): each.fix for each in _survey._survey_work(settings)}
+    for worker in "shell", "notify":
+        assert f"tocsin worker {worker} --queue shop" in fixes["queues", "shop"]

@@ -124,3 +124,17 @@ def test_a_retry_by_filter_skips_cancelled_keys_unless_asked(site):
     done = site.json("run retry --filter * --yes --include-cancelled-keys")
     assert done == {"matchedCount": "2", "changedCount": "2"}
     site("run retry remind --key failed --include-cancelled-keys", 2)
+
+
+def test_a_retry_by_filter_warns_of_old_definitions_only_for_runs_that_it_retries(site):
+    site.job("remind")
+    for key in "cancelled", "superseded":
+        site.client.trigger("remind", key=key, delay="1d")
+    site.client.trigger("remind")
+    site.advance(1)
+    site.client.cancel_by_key("remind", ["cancelled", "superseded"])
+    site.job("remind", priority=7)
+    site.client.trigger("remind", key="superseded", delay="1d")
+    retry = "run retry --filter * --dry-run"
+    assert "old definition" not in site(retry).stderr
+    assert "old definition" in site(f"{retry} --include-cancelled-keys").stderr

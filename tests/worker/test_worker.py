@@ -17,6 +17,7 @@ import time
 import weakref
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -29,7 +30,7 @@ from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
 from tocsin.worker import GC_ALLOCATIONS, _connection, _session
 from tocsin.worker._assigned import Assignment
-from tocsin.worker._attempt import Attempt, Environment, WorkerServices
+from tocsin.worker._attempt import Attempt, Environment, WorkerServices, call_arguments
 from tocsin.worker._executor import LoopQueue
 from tocsin.worker._lease import Lease
 from tocsin.worker._session import Session
@@ -1088,3 +1089,9 @@ async def test_a_worker_whose_reports_wait_for_the_leader_takes_no_more_runs(
     stream.acknowledge(first.lease)
     await stream.report("a/b/3", 43)
     await stream.credit(2, 2)
+
+
+def test_the_error_for_a_mistyped_argument_names_it() -> None:
+    context: Any = SimpleNamespace(params={})
+    with pytest.raises(tocsin.AttemptFailed, match="argument: 'name'; the run has: 'nmae'"):
+        call_arguments("greet", lambda ctx, name: None, context, b'{"nmae": 1}', raw=False)

@@ -642,7 +642,10 @@ def retry(
         if not bulk["current"]:
             with settings.client() as client, contextlib.suppress(ApiError):
                 filter_ = "" if bulk["filter_"].strip() == "*" else bulk["filter_"]
-                _note_outdated(client.list_runs(parent_of(bulk["job"]), filter_))
+                runs = islice(
+                    client.list_runs(parent_of(bulk["job"]), filter_), OUTDATED_CHECKS_MAX
+                )
+                _note_outdated(run for run in runs if _is_retried(run, bulk))
         refused = sweep(
             settings,
             lambda client, **options: client.retry_matching(
@@ -679,6 +682,11 @@ def retry(
             downstream=bulk["downstream"],
         )
     show_results(ctx, settings, results, done="requeued")
+
+
+def _is_retried(run: Run, bulk: dict[str, Any]) -> bool:
+    is_cancelled = run.key_cancelled and not bulk["include_cancelled_keys"]
+    return not (run.state == "SUCCEEDED" or run.superseded or is_cancelled)
 
 
 def _readable(client: Client, names: Iterable[str]) -> Iterator[Run]:

@@ -656,6 +656,8 @@ def call_arguments(
     except TypeError as error:
         # Retryable, because a worker with newer code may accept the arguments.
         message = f"the payload does not match the parameters of handler {name!r}: {misfit(error)}"
+        if arguments and str(error).startswith("missing"):  # One of them may be mistyped.
+            message += f"; the run has: {', '.join(map(repr, arguments)):.200}"
         if names := ", ".join(sorted(context.params)):
             message += f"; it must take each of the job's params ({names}) as a keyword argument"
         raise AttemptFailed(message, kind=ARGUMENTS_INVALID) from None

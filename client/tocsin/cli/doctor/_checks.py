@@ -292,6 +292,9 @@ def queues(
         return [Finding("queues", "cluster", text, Level.WARNING, "repeat this in three minutes")]
     urgent = sorted(unserved, key=lambda queue: not queue.waiting_run_count)[:ADVISED_MAX]
     fixes = {queue.name: advice(queue.name) for queue in urgent}
+    for name, sender in senders.items():  # The queue's other jobs need their workers too.
+        others = (each for each in fixes.get(name, "").split("; ") if "worker notify" not in each)
+        fixes[name] = "; ".join(filter(None, (*others, sender)))
     return [
         graded(
             "queues",
@@ -300,8 +303,7 @@ def queues(
             f"{with_later(queue.waiting_run_count, queue.deferred_run_count)} waiting",
             fails=queue.waiting_run_count > 0,
             warns=True,
-            fix=senders.get(queue.name)
-            or fixes.get(queue.name)
+            fix=fixes.get(queue.name)
             or f"start a worker that offers the handlers of the jobs on queue {queue.name}",
         )
         for queue in unserved
