@@ -1,11 +1,13 @@
 """Faults that random seeds with shards have found, as fixed steps under the same checks."""
 
+import asyncio
 from unittest import mock
 
 import pytest
 
 from tests.product_sim.sharded.busy import play
 from tests.scheduler_sim.network import Connection
+from tocsin.types import Job
 
 
 @pytest.mark.parametrize("was_removed", [False, True])
@@ -40,4 +42,24 @@ def test_a_lost_response_does_not_add_a_second_shard(was_removed, monkeypatch):
 
     done = []
     play(0, script=lambda sim: sim.do(add), limits={"pending_runs": 1_000})
+    assert done, "a call was refused"
+
+
+def test_a_write_with_a_newer_field_follows_a_namespace_whose_shard_was_removed():
+    async def write(sim, _):
+        admin, team = sim.users["admin"].client, sim.users["alpha"].client
+        job = Job(name="alpha/a", handler="h", queue="alpha", parts=2, stop_on_failure=True)
+        shard = await admin.add_shard(port_offset=100)
+        await admin.wait_for_move(await admin.move_namespaces(["alpha"], to=shard.id))
+        for _ in range(2):
+            await team.apply_job(job, validate_only=True)
+            await asyncio.sleep(2)
+        await admin.wait_for_move(await admin.move_namespaces(["alpha"], to=0))
+        await admin.remove_shard(shard.id)
+        await asyncio.sleep(3)
+        team._pool.directory._refreshed = sim.world.now  # The next lookup has to wait.
+        done.append(await team.apply_job(job, validate_only=True))
+
+    done = []
+    play(0, script=lambda sim: sim.do(write), limits={"pending_runs": 1_000})
     assert done, "a call was refused"
