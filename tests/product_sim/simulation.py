@@ -70,6 +70,13 @@ class Simulation(simulation.Simulation):
         """Somebody who may change the job."""
         return self.users["admin" if self.rng.random() < 0.2 else site.team_of(job)]
 
+    def is_earlier(self, run):
+        """Whether a run is from before an offboarding. Only handover.py has one."""
+        return False
+
+    def hides(self, run, user):
+        return user.name != "admin" and self.is_earlier(run)
+
     @property
     def is_calm(self):
         """Whether the same node has led, and every worker has been up, for a while."""

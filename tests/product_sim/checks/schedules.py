@@ -34,6 +34,7 @@ class Schedules(Check):
             assert not self._is_late(job, times[0] + PLANNING_MS), f"{run} runs a missed time"
         if job.overlap_policy == "SKIP" and not job.each_host:
             running = [each for each in life.unfinished.values() if each.is_running]
+            running = [each for each in running if not self.sim.is_earlier(each.root)]
             assert not running, f"{run} was not skipped for {running}"
         if run.times or len(times) > 1:
             assert self._may_share(run, times), f"{run} covers times that need runs of their own"

@@ -52,6 +52,7 @@ class Sharing(Check):
                 for other in self.history.waiting()
                 if other.life is run.life
                 and other.parent
+                and not self.sim.is_earlier(other)
                 and other.create_index < self.history.index
             ]
             is_stuck = waiting and not any(

@@ -41,7 +41,8 @@ class Timers(Check):
 
     def created(self, run):
         if place := _place(run):
-            assert place not in self._replaceable, f"{run} did not replace the waiting run"
+            old = self._replaceable.get(place)
+            assert not old or self.sim.is_earlier(old), f"{run} did not replace the waiting run"
             self._counts["superseded"] += place in self._newest
             self._newest[place] = self._replaceable[place] = run
             self._took_effect(run, is_replaced=False)
@@ -97,6 +98,8 @@ class Timers(Check):
         else:
             self.history.keyed_writes.append(request)
             if request.method == "cancel_by_key":
+                doomed = [run for run in doomed if not self.sim.hides(run, request.user)]
+                named = [run for run in named if not self.sim.hides(run, request.user)]
                 assert not doomed, f"{doomed} were not cancelled"
                 self._withdrawn.update(named)
             elif reply.kept:
