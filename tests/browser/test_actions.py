@@ -296,3 +296,16 @@ SET_HIDDEN = """value => {
     Object.defineProperty(document, "hidden", {value, configurable: true});
     document.dispatchEvent(new Event("visibilitychange"));
 }"""
+
+
+async def test_no_click_is_lost_while_the_scripts_load(site, page, click):
+    await site.client.apply_job(shell("data/report", "true"))
+    held = asyncio.Queue()
+    await page.route("**/static/actions.js", held.put)
+    await page.goto(f"{site.url}/jobs/data/report", wait_until="commit")
+    script = await held.get()
+    clicking = asyncio.create_task(click("Pause"))
+    await asyncio.wait([clicking], timeout=3)  # It ends early only if the button is already shown.
+    await script.continue_()
+    await clicking
+    await expect(page.locator("dialog[open]")).to_be_visible()
