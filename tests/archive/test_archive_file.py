@@ -2,6 +2,8 @@
 
 import contextlib
 import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from msgspec.msgpack import encode
@@ -326,3 +328,16 @@ def test_a_deleted_file_takes_its_log_with_it(m, tmp_path):
         (tmp_path / "archive-1.db").unlink()
         write(file, succeed(m))
         assert not list(tmp_path.glob("archive-1.*"))
+
+
+def test_several_processes_can_open_a_new_file_at_once(tmp_path):
+    def file_id(folder, ready):
+        with contextlib.closing(Database(folder)) as database:
+            ready.wait()
+            return database.run(Database.file_id)
+
+    with ThreadPoolExecutor(4) as pool:
+        for number in range(10):
+            opening = tmp_path / str(number), threading.Barrier(4)
+            opened = [pool.submit(file_id, *opening) for _ in range(4)]
+            assert len({each.result() for each in opened}) == 1

@@ -162,9 +162,10 @@ async def test_pruned_runs_move_with_their_namespace(tmp_path):
         await caller.call("DeleteJob", name="a/j", cancel_active_runs=True, keep_archived_runs=True)
         for shard in 0, 1:
             await move(cluster, "a", shard)
+            source = (await cluster.leader(1 - shard)).group
+            assert await source.archive.flush(api.DEADLINE_S)  # Until then, lists report a gap.
             assert await names(caller, "ListRuns", "runs", with_archived=True) == [name]
             assert (await caller.call("GetRun", name=name, with_archived=True)).run.archived
-            source = (await cluster.leader(1 - shard)).group
             await until(lambda source=source: not source.replica.state.removed.count)
         await caller.call("DeleteJob", name="a/j")
         assert await names(caller, "ListRuns", "runs", with_archived=True) == []

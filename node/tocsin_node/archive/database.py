@@ -7,6 +7,7 @@ by creating the next number, because renaming a database that others have open c
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import shutil
 import sqlite3
@@ -16,6 +17,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from tocsin._platform.files import lock
 from tocsin_node.archive.records import TimedOut, Unavailable
 
 FORMAT = 1
@@ -194,12 +196,20 @@ class Database:
             path = str(self._path(self._number))
         sql = sqlite3.connect(path, timeout=LOCK_WAIT_S, isolation_level=None)
         try:
-            (version,) = sql.execute("PRAGMA user_version").fetchone()
-            if version > FORMAT:
-                raise Unavailable(f"a newer release wrote {path}")
-            # If two processes create the tables at once, one fails and is called again.
-            sql.executescript(_SETTINGS if version else _TABLES + _SETTINGS)
+            with self._folder_lock():  # so that only one process creates the tables
+                (version,) = sql.execute("PRAGMA user_version").fetchone()
+                if version > FORMAT:
+                    raise Unavailable(f"a newer release wrote {path}")
+                sql.executescript(_SETTINGS if version else _TABLES + _SETTINGS)
         except BaseException:
             sql.close()
             raise
         return sql
+
+    @contextlib.contextmanager
+    def _folder_lock(self) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            if self._folder is not None:
+                stack.callback(os.close, descriptor := os.open(self._folder, os.O_RDONLY))
+                lock(descriptor)
+            yield
