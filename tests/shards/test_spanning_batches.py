@@ -90,6 +90,9 @@ async def test_a_retry_after_a_move_has_no_further_effect(tmp_path):
         for (method, request), expected in zip(requests, first, strict=True):
             repeated = await caller.call(method, **request)
             assert outcomes(repeated) == outcomes(expected)
+            if "filter" in request:  # Only the leader that cancelled the runs counted the timers.
+                assert expected.HasField("timer_count")
+                expected.ClearField("timer_count")
             assert method == "TriggerJobs" or repeated == expected
         assert (await caller.call("GetJob", name="a/j0")).job.description == "edited"
         assert sorted(await names(caller, "ListRuns", "runs", filter="state=PENDING")) == sorted(

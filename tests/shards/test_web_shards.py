@@ -4,6 +4,7 @@ import asyncio
 import base64
 import contextlib
 import json
+import socket
 
 import pytest
 
@@ -44,14 +45,9 @@ async def site(tmp_path):
 async def frozen(cluster, shard):
     """The shard's API port accepts connections and never answers."""
     await cluster.stop_shard(shard)
-    writers = []
-    address = split_address(cluster.stubs(shard).address)
-    server = await asyncio.start_server(lambda _, writer: writers.append(writer), *address)
-    try:
+    # The kernel accepts them. An asyncio server would leak one that arrives while it closes.
+    with socket.create_server(split_address(cluster.stubs(shard).address), backlog=1024):
         yield
-    finally:
-        for each in (server, *writers):
-            each.close()
 
 
 async def serves_shard_1(web):

@@ -1283,7 +1283,7 @@ class CancelRunsResponse(_message.Message):
     """
     timer_count: _builtins.int
     """For a filter, how many of the matching runs were triggered for a time that had not come. Unset
-    if that is unknown: before 0.6.0, and after a leader change during the request.
+    if that is unknown: before 0.6.0, and after a leader change or a move during the request.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:

@@ -6,7 +6,9 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
+from tocsin_node.core import machine
 from tocsin_node.replica import Replica
+from tocsin_node.service import status
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history._selection import END
@@ -30,8 +32,16 @@ class Erasing(ServiceBase):
         await self._fresh(False, context)
         self._require_schema(commands.EraseHistory.schema)
         has_history = await _has_history(self._open_archive(context), namespace)
+
+        def decide() -> commands.Command:
+            # `_change` would take JOB_EXISTS for a passing conflict, and propose the command.
+            command = commands.EraseHistory(key, f"{namespace}/")
+            if (refused := machine.refusal(self._replica.state, command)) is not None:
+                raise status.of_rejected(refused)
+            return command
+
         if not request.validate_only:
-            await self._change(lambda: commands.EraseHistory(key, f"{namespace}/"), context)
+            await self._change(decide, context)
         return job_pb2.EraseHistoryResponse(has_history=has_history)
 
 
