@@ -192,15 +192,10 @@ def _script_file(text: str, command: Command, stack: contextlib.ExitStack) -> st
     """
     try:
         made = tempfile.TemporaryDirectory(prefix="tocsin-", ignore_cleanup_errors=True)
-    except OSError:  # A read-only container has no temporary folder.
-        if command.identity is not None or not hasattr(os, "memfd_create"):
-            raise
-        file = os.memfd_create("script")
-        stack.callback(os.close, file)
-        path = Path(f"/proc/{os.getpid()}/fd/{file}")
-    else:
-        path = Path(stack.enter_context(made), "script")
-        path.touch(0o700)
+    except OSError:  # A read-only container has no temporary folder, but it has shared memory.
+        made = tempfile.TemporaryDirectory("", "tocsin-", "/dev/shm", ignore_cleanup_errors=True)
+    path = Path(stack.enter_context(made), "script")
+    path.touch(0o700)
     path.write_bytes(text.encode())
     if command.identity is not None:
         os.chown(path, *command.identity[:2])
