@@ -27,11 +27,11 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
 from tocsin_node.leader.paused_restore import safe_mode_ended
+from tocsin_node.leader.pauses_and_deadlines import PauseAndDeadlineLoop
 from tocsin_node.leader.resumer import Resumer
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
-from tocsin_node.leader.timers import TimerLoop
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.leader.zones import ZoneKeeper
@@ -104,7 +104,7 @@ class RaftGroup:
             self.hosts,
             ticker,
             Watchdog(self.replica),
-            TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+            PauseAndDeadlineLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
             self.needs,
         )

@@ -34,7 +34,7 @@ def m():
     state = machine.state
     restored = snapshot.restore(snapshot.snapshot(state))
     assert snapshot.snapshot(restored) == snapshot.snapshot(state)
-    assert restored.timers.due(2 * T0, 1_000) == state.timers.due(2 * T0, 1_000)
+    assert restored.end_times.due(2 * T0, 1_000) == state.end_times.due(2 * T0, 1_000)
 
 
 def seen(m):
@@ -72,7 +72,7 @@ def events(m, kind):
 
 def overdue_after(m, seconds):
     m.now_ms += seconds * 1_000
-    for deadline in m.state.timers.due(m.now_ms, 100):
+    for deadline in m.state.end_times.due(m.now_ms, 100):
         m.done(c.RaiseOverdue(deadline.name))
     return events(m, EventKind.OVERDUE)
 
@@ -223,7 +223,7 @@ def test_the_timer_heap_stays_small_on_a_follower(m):
     m.create(finish_within_ms=3_600_000)
     for _ in range(300):
         finish(m)
-    assert len(m.state.timers._heap) < 100
+    assert len(m.state.end_times._heap) < 100
 
 
 @pytest.mark.parametrize(

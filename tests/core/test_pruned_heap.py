@@ -1,4 +1,4 @@
-"""The heap that is pruned in steps, and the timers that use it."""
+"""The heap that is pruned in steps, and the end times that use it."""
 
 import random
 from types import SimpleNamespace
@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.store.pauses_and_deadlines import EndTimes
 from tocsin_node.core.store.pruned_heap import STEP, PrunedHeap
-from tocsin_node.core.store.timers import Timers
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -34,17 +34,17 @@ def test_valid_items_come_in_order_and_a_push_checks_few(seed):
 def test_one_timer_does_not_pay_for_many_cancellations():
     def add(name):
         pauses[name] = SimpleNamespace(until_ms=len(pauses) + 1, kind=ScopeKind.JOB, name=name)
-        timers.add(pauses[name])
+        end_times.add(pauses[name])
 
     pauses = {}
-    timers = Timers(pauses, {}, {})
+    end_times = EndTimes(pauses, {}, {})
     for number in range(5_000):
         add(str(number))
     for number in range(4_000):
         del pauses[str(number)]
     add("new")
-    assert len(timers._heap) >= 5_001 - STEP
+    assert len(end_times._heap) >= 5_001 - STEP
     for _ in range(5_000 // STEP):
         add("new")
-    assert len(timers._heap) < 1_400
-    assert {each.name for each in timers.due(10_000, 10_000)} == set(pauses)
+    assert len(end_times._heap) < 1_400
+    assert {each.name for each in end_times.due(10_000, 10_000)} == set(pauses)

@@ -25,8 +25,8 @@ from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
+from tocsin_node.leader.pauses_and_deadlines import PauseAndDeadlineLoop
 from tocsin_node.leader.resumer import Resumer
-from tocsin_node.leader.timers import TimerLoop
 from tocsin_node.planning import planner
 
 EPOCH = 5
@@ -49,7 +49,7 @@ async def shard(shard_id):
         loops = [
             Parents(replica),
             Hosts(replica, node.dispatcher.sessions),
-            TimerLoop(replica, may_plan_zones=lambda: True),
+            PauseAndDeadlineLoop(replica, may_plan_zones=lambda: True),
             JobCleaner(replica),
             Needs(replica),
             ByteLimitKeeper(replica),

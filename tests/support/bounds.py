@@ -162,13 +162,15 @@ BOUNDS = {
     "store.retention.NAMESPACES_MAX": Bound(1),
     "store.retention.OUT_OF_DATE_MAX": Bound(3, "store.out_of_date:mark", "extra > 0"),
     "store.retention.RESULTS_MAX": Bound(4),
+    "store.pauses_and_deadlines.STALE_MIN": Bound(
+        0, "add", "len(self._heap) >= 2 * stored + STALE_MIN"
+    ),
     "store.shelves.FRONT_MIN": Bound(2, "front_size", "count > FRONT_MIN"),
     "store.sign_ins.SESSIONS_MAX": Bound(3, "rules.sign_ins:sign_in", "total >= limit"),
     "store.sorted_ints.CHUNK_SIZE": Bound(2),
     "store.state.RUNS_DROPPED_MAX": Bound(2, "end_entry", "self.run_drops_left <= 0"),
     "store.state.TERMS_MAX": Bound(2, "begin_term", "len(self.terms) == TERMS_MAX"),
     "store.used_keys.KEYS_MAX": Bound(1),
-    "store.timers.STALE_MIN": Bound(0, "add", "len(self._heap) >= 2 * stored + STALE_MIN"),
     "transfer.exporting.PIECE_BYTES": Bound(1_024),
     "transfer.exporting.SCAN_STEP": Bound(3),
     "transfer.exporting.UNIT_BYTES": Bound(256),

@@ -388,8 +388,8 @@ class EmbeddedCluster:
         """
         server = self._leader()
         state, now_ms = server.group.replica.state, self.wall_ms()
-        timer_ms = state.timers.next_ms()
-        is_due = bool(state.due.jobs(now_ms, 1)) or (timer_ms is not None and timer_ms <= now_ms)
+        end_ms = state.end_times.next_ms()
+        is_due = bool(state.due.jobs(now_ms, 1)) or (end_ms is not None and end_ms <= now_ms)
         runs = map(state.runs.__getitem__, state.waiting)
         waits = any(
             run.ready_time_ms <= now_ms
@@ -414,7 +414,7 @@ def next_work_ms(server: Server, now_ms: int) -> int | None:
     instants = [
         _next_due_ms(state, now_ms),
         state.alerts.next_ms(),
-        state.timers.next_ms(),
+        state.end_times.next_ms(),
         server.group.hosts.next_ms,
         server.group.needs.next_ms,
         server.group.incidents.next_ms,

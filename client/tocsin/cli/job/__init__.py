@@ -7,8 +7,8 @@ import click
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import global_options
 from tocsin.cli.job import (
+    audit,
     backfill,
-    changes,
     control,
     create,
     delete,
@@ -42,8 +42,9 @@ _GROUPS = {
     lazy={},
     sections=_GROUPS,
     commands=[
+        audit.audit,
+        audit.explain,
         backfill.backfill,
-        changes.history,
         delete.delete,
         move_runs.move_runs,
         control.trigger,
@@ -54,8 +55,7 @@ _GROUPS = {
         files.export,
         graph.graph,
         grid.grid,
-        history.audit,
-        history.explain,
+        history.history,
         pausing.pause,
         pausing.resume,
         preview.preview,

@@ -55,7 +55,7 @@ from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._workers import missing_workers
 from tocsin.cli.job import _prune
-from tocsin.cli.job.changes import as_of_option, jobs_as_of
+from tocsin.cli.job.history import as_of_option, jobs_as_of
 from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult

@@ -14,7 +14,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._values import Parsed
-from tocsin.cli.job.history import recent_time
+from tocsin.cli.job.audit import recent_time
 from tocsin.graph import GraphNode, JobGraph
 
 _WORDS = {"leased": "running", "retry_wait": "retrying"}

@@ -60,13 +60,13 @@ from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.links import Links
 from tocsin_node.core.store.moves import Moves
+from tocsin_node.core.store.pauses_and_deadlines import EndTimes
 from tocsin_node.core.store.relay import Relay
 from tocsin_node.core.store.removed import RemovedJobs
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
 from tocsin_node.core.store.sharding import Sharding
-from tocsin_node.core.store.timers import Timers
 from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
@@ -155,6 +155,7 @@ class State:
         "dropped_runs",
         "due",
         "edits",
+        "end_times",
         "ended",
         "entry_events",
         "extras",
@@ -210,7 +211,6 @@ class State:
         "term",
         "terms",
         "time_ms",
-        "timers",
         "tombstones",
         "transfers",
         "tzdata",
@@ -329,7 +329,7 @@ class State:
         self.failed: dict[str, Names] = {}
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
-        self.timers = Timers(self.pauses, self.deadlines, self.gates)
+        self.end_times = EndTimes(self.pauses, self.deadlines, self.gates)
         self.tombstones: OrderedSet = {}  # deleted jobs that still have runs
         # By job name, the jobs that list that job in `after`.
         self.dependants: dict[str, OrderedSet] = {}
@@ -524,17 +524,17 @@ class State:
 
     def put_pause(self, pause: Pause) -> None:
         self.pauses[pause.job] = pause
-        self.timers.add(pause)
+        self.end_times.add(pause)
 
     def put_deadline(self, deadline: FinishDeadline) -> None:
         self.deadlines[deadline.name] = deadline
-        self.timers.add(deadline)
+        self.end_times.add(deadline)
 
     def put_gate(self, gate: ScopeLimits) -> None:
         self.gates[gate.kind, gate.name] = gate
         self.counters[gate.kind][gate.name].gate = gate
         self.changed_gates[gate.kind, gate.name] = None
-        self.timers.add(gate)
+        self.end_times.add(gate)
 
     def drop_gate(self, scope: Scope) -> None:
         del self.gates[scope]

@@ -232,7 +232,7 @@ FIELDS = {
     "term": LOCAL,
     "terms": LOCAL,
     "time_ms": LOCAL,
-    "timers": DERIVED,
+    "end_times": DERIVED,
     "tombstones": DERIVED,
     "transfers.halts": MOVED,
     "transfers.incoming": LOCAL,

@@ -1,6 +1,6 @@
 """Ends pauses that have reached their end time, and reports runs that miss `finish_within`.
 
-The timers are in the replicated state, so a new leader continues where the last one stopped.
+Their end times are in the replicated state, so a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations
@@ -14,41 +14,41 @@ from tocsin_node.core.model import FinishDeadline, Pause, ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied
 from tocsin_node.core.rules import restores
 from tocsin_node.core.rules.sharding import halts
-from tocsin_node.core.store.timers import Timed
+from tocsin_node.core.store.pauses_and_deadlines import Timed
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 100
-HALTED_LOOK_MS = 100  # poll interval while a due timer belongs to a moving namespace
+HALTED_LOOK_MS = 100  # poll interval while a due record belongs to a moving namespace
 _NO_REQUEST = RequestKey("", b"")
 
 log = logging.getLogger(__name__)
 
 
-class TimerLoop(LeaderLoop):
-    """Proposes the command for each record in `state.timers` that is due, while this node leads."""
+class PauseAndDeadlineLoop(LeaderLoop):
+    """Proposes the command for each due record in `state.end_times`, while this node leads."""
 
     def __init__(self, replica: Replica, *, may_plan_zones: Callable[[], bool]) -> None:
-        super().__init__("timers")
+        super().__init__("pauses and deadlines")
         self._replica = replica
         self._may_plan_zones = may_plan_zones
         self._next_ms: int | None = None  # when the loop will next wake
-        self._stuck = 0  # number of due timers that the last pass could not act on
+        self._stuck = 0  # number of due records that the last pass could not act on
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
-        if self._loop is not None and changes.state.timers.next_ms() != self._next_ms:
+        if self._loop is not None and changes.state.end_times.next_ms() != self._next_ms:
             self._wake.set()
 
     async def _pass(self) -> None:
-        clock, timers = self._replica.clock, self._replica.state.timers
+        clock, end_times = self._replica.clock, self._replica.state.end_times
         time_slice = TimeSlice(clock)
-        # A due timer that cannot be acted on, for example because its namespace is moving, stays at
-        # the front of the heap. Fetch one extra timer for each such timer, so that they do not
+        # A due record that cannot be acted on, for example because its namespace is moving, stays
+        # at the front of the heap. Fetch one extra record for each such record, so that they do not
         # crowd out those that can be acted on.
-        due = timers.due(clock.now_ms(), BATCH_MAX + self._stuck) if clock.is_known else []
+        due = end_times.due(clock.now_ms(), BATCH_MAX + self._stuck) if clock.is_known else []
         batch: list[tuple[Timed, Command]] = []
         for record in due:
             if (command := self._command(record)) is not None:
@@ -63,7 +63,7 @@ class TimerLoop(LeaderLoop):
             if not any(isinstance(result, Applied) for result in results):
                 await asyncio.sleep(RETRY_MS / 1_000)
             return
-        self._next_ms = timers.next_ms()
+        self._next_ms = end_times.next_ms()
         if self._next_ms is None:
             await self._wake.wait(None)
         elif self._stuck and self._replica.state.moves.halted:

@@ -13,7 +13,7 @@ _Tables = tuple[dict[str, Pause], dict[str, FinishDeadline], dict[Scope, ScopeLi
 _DEADLINE = "deadline"
 
 
-class Timers:
+class EndTimes:
     """Orders job pauses, finish deadlines, and queue or namespace pauses by when they end.
 
     The heap is not replicated, and only the leader reads it. Call `add` after storing a record.
