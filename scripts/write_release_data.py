@@ -44,7 +44,6 @@ else:
 
 if c.SCHEMA >= 6:
     from tocsin_node.core import copies, movement, rerun, sharding, transfer
-    from tocsin_node.core.rules import notifications
     from tocsin_node.core.store import access as access_store
     from tocsin_node.core.store import retention, transfers
 
@@ -60,6 +59,11 @@ if c.SCHEMA >= 7:
     MODULES += (cluster_records, incidents, relay, silence)
 else:
     layout, LOADERS = snapshot, snapshot._LOADERS
+
+if c.SCHEMA >= 9:
+    from tocsin_node.core.rules.events import notifications
+elif c.SCHEMA >= 6:
+    from tocsin_node.core.rules import notifications
 
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024

@@ -23,7 +23,7 @@ from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import SCHEMA, Command, schema_needed
 from tocsin_node.core.model import Run, RunProgress, RunState, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import splitting
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.shares import LocalLimit, Resource
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
 from tocsin_node.core.store.state import State

@@ -239,7 +239,7 @@ def test_ordinary_edits_of_a_policy_leave_no_mark(m):
 
 
 def test_a_forgotten_mark_still_hides(m):
-    with lowered({"rules.access.RECORDS_MAX": 3}):
+    with lowered({"rules.auth.access.RECORDS_MAX": 3}):
         times = [set_policy(m, f"t{n}", "q", prune=True) for n in range(10)]
     assert len(m.state.access.offboarded) <= 4
     assert all(m.state.access.offboarded_ms(f"t{n}") >= times[n + 1] for n in range(9))

@@ -11,7 +11,8 @@ from tocsin._convert.queue import from_queue
 from tocsin._specs import job_owners
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2, queue_pb2
-from tocsin_node.core.rules import auto_pause, jobs
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules.pauses import auto_pause
 
 FRAGILE = {"pause_after_failures": 1, "retry_policy": RetryPolicy(max_attempts=1)}
 OTHER = "job: other\nhandler: work\n"

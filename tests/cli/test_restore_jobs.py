@@ -15,7 +15,7 @@ from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
-from tocsin_node.core.rules.zones import bare
+from tocsin_node.core.rules.definitions.zones import bare
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.survey import load_part
 

@@ -153,7 +153,7 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
 
 
 def test_a_backfill_is_unfinished_while_its_runs_are_even_without_its_record(tocsin, monkeypatch):
-    monkeypatch.setattr("tocsin_node.core.rules.bulk.ENDED_MAX", 1)
+    monkeypatch.setattr("tocsin_node.core.rules.definitions.bulk.ENDED_MAX", 1)
     for name in "first", "second", "third":
         tocsin.job(name, queue="unserved")
         tocsin.client.backfill(name, day(1, 2), day(2, 2), again=True, request_id=name)

@@ -11,7 +11,7 @@ from tocsin_node.core.access import Actor, NamespacePolicy, Principal, Token
 from tocsin_node.core.batch import Fires, Grants
 from tocsin_node.core.model import JobSpec, Overlap
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules.access import SESSIONS_PER_TOKEN_MAX
+from tocsin_node.core.rules.auth.access import SESSIONS_PER_TOKEN_MAX
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.access_log import EventLog
 

@@ -10,7 +10,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.command import Behind, Decision, Plan
 from tocsin_node.core.model import CalendarSpec, Job, JobSpec, Outcome
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import bulk
+from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 
@@ -110,7 +110,7 @@ def test_a_job_names_only_calendars_that_there_are_in_the_version_it_was_planned
 
 
 def test_the_cluster_holds_so_many_calendars(m: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tocsin_node.core.rules.capacity.CALENDARS_MAX", 1)
+    monkeypatch.setattr("tocsin_node.core.rules.resources.capacity.CALENDARS_MAX", 1)
     version = set_calendar(m)
     assert m.refused(c.SetCalendar(m.request(), OTHER, 0, CalendarSpec())) is Reason.QUOTA_EXCEEDED
     m.done(c.SetCalendar(m.request(), DAYS, version, CalendarSpec("Europe/Berlin")))

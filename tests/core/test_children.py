@@ -18,7 +18,7 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import parents
+from tocsin_node.core.rules.fan_out import parents
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.planning import planner

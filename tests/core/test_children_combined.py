@@ -8,7 +8,10 @@ from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import After, EventKind, FanOut, Notify, Overlap, RunState
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import capacity, children, dependants, hosts, notifications, parents
+from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.fan_out import children, hosts, parents
+from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.leader.byte_limits import limit_alarms
 from tocsin_node.planning import planner
 

@@ -10,7 +10,8 @@ from tocsin_node.core import command as c
 from tocsin_node.core.model import After, EventKind, Misfire, Notify, Overlap, RunState
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import holds, occurrences
+from tocsin_node.core.rules import occurrences
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.planning import planner
 
 

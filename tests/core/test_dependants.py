@@ -17,7 +17,7 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import dependants
+from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 

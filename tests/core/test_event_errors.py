@@ -3,7 +3,7 @@
 from tests.core.test_notifications import JOB, SUB, subscribe
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome
-from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
+from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
 
 
 def test_an_event_keeps_the_first_line_and_the_end(m):

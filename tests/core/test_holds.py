@@ -18,7 +18,7 @@ from tocsin_node.core.model import (
     ScopeKind,
 )
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.planning import planner
 
 UP, SUBSCRIPTION = "default/up", "default/ops"

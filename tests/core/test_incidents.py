@@ -8,7 +8,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.command.jobs import definition_schema
 from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.model import INCIDENT_EVENTS, EventKind, Incident, JobSpec, Notify, Overlap
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 
 SUB = "default/ops"

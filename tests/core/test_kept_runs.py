@@ -19,7 +19,7 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import late_events
+from tocsin_node.core.rules.events import late_events
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.last_runs import last_finished
 

@@ -7,7 +7,8 @@ from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, After, ByteLimits, Condition, FanOut, Overlap, RunState
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import backfill, keyed, needs, reruns
+from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.pipelines import backfill, needs, reruns
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 

@@ -22,9 +22,9 @@ from tocsin_node.core.model import (
     ScopeKind,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
-from tocsin_node.core.rules import limits
+from tocsin_node.core.rules.by_request.sweep import Sweep
 from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
-from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import ledger as ledger_module
 from tocsin_node.core.store import requests

@@ -22,7 +22,7 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 

@@ -4,7 +4,7 @@ import pytest
 
 from tocsin import params as public
 from tocsin_node.core.model import Param
-from tocsin_node.core.rules import params
+from tocsin_node.core.rules.by_request import params
 
 TEXTS = (
     *(

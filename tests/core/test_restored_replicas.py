@@ -44,7 +44,7 @@ def test_an_occurrence_that_ends_a_successful_parent_clears_the_alert(kind):
     m.fail(first, m.grant(first), retryable=False)
     m.succeed(second, m.grant(second))
     m.done(c.RetryRuns(m.request(), (parent,)))
-    with lowered({"rules.parents.STEP": 1}):
+    with lowered({"rules.fan_out.parents.STEP": 1}):
         m.done(c.AdvanceParent(parent))
     m.succeed(first, m.grant(first))
     m.now_ms += 10_000

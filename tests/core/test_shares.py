@@ -26,7 +26,8 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import backfill, capacity, eviction
+from tocsin_node.core.rules.pipelines import backfill
+from tocsin_node.core.rules.resources import capacity, eviction
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import access, requests
 from tocsin_node.core.store.ranking import Holder, Ranking
@@ -488,7 +489,7 @@ def test_a_small_namespace_can_retry_while_pending_runs_are_full():
 
 
 def test_notifications_have_room_in_a_backlog(monkeypatch):
-    monkeypatch.setattr("tocsin_node.core.rules.notifications.RESERVED", 2)
+    monkeypatch.setattr("tocsin_node.core.rules.events.notifications.RESERVED", 2)
     m = machine(pending_runs=LIMIT)
     create(m, "alpha/pager", notify=Notify((EventKind.ALERT_RAISED, EventKind.DEAD_LETTER)))
     job = create(m, "alpha/job", must_succeed_within_ms=1_000).value

@@ -7,7 +7,8 @@ from tocsin_node.core import command as c
 from tocsin_node.core.access import GROUP, Actor, Binding, BoundRoles, SignInSession
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import access, capacity
+from tocsin_node.core.rules.auth import access
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import sign_ins
 

@@ -6,7 +6,7 @@ from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, ByteLimits, JobSpec, Overlap, RunState
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import eviction
+from tocsin_node.core.rules.resources import eviction
 
 
 def limit(m, **limits):

@@ -7,7 +7,7 @@ import pytest
 from tests.core.test_notifications import JOB, OTHER, SUB, end, told
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DEFAULT_EVENTS, EventKind, JobSpec, Notify, Overlap, RunState
-from tocsin_node.core.rules import summaries
+from tocsin_node.core.rules.events import summaries
 from tocsin_node.core.snapshot import restore, snapshot
 
 DEAD, RECOVERED = EventKind.DEAD_LETTER, EventKind.RECOVERED

@@ -8,7 +8,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.access import NamespacePolicy, Principal, Token
 from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import teams
+from tocsin_node.core.rules.auth import teams
 
 WORKER = Principal("red:w", ("worker:q",))
 

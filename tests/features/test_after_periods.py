@@ -6,7 +6,7 @@ from tests.features import test_forgetting
 from tests.features.test_forgetting import follower, shown
 from tests.features.test_repair import DAILY, repaired
 from tests.support.pipeline import day
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 
 p = test_forgetting.p
 

@@ -83,7 +83,7 @@ async def test_an_inherited_time_is_no_occurrence_of_a_job_with_its_own_schedule
 
 
 async def test_a_run_that_covers_others_during_a_hold_spans_their_times(cluster, monkeypatch):
-    monkeypatch.setattr("tocsin_node.core.rules.holds.HELD_MAX", 1)
+    monkeypatch.setattr("tocsin_node.core.rules.pauses.holds.HELD_MAX", 1)
     await cluster.client.pause_job("load", hold=True)
     await cluster.advance(day(12) + timedelta(hours=1))
     (run,) = await cluster.runs("load")

@@ -8,7 +8,7 @@ import pytest
 from tocsin import Job, Param, Trigger
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
-from tocsin_node.core.rules import keyed
+from tocsin_node.core.rules.by_request import keyed
 from tocsin_node.service.jobs._triggers import Triggers
 
 HOUR = timedelta(hours=1)

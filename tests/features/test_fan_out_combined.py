@@ -13,7 +13,8 @@ from tocsin.schedule import Cron
 from tocsin.testing import Cluster
 from tocsin.types import RetryPolicy
 from tocsin_node.core.model import Run
-from tocsin_node.core.rules import capacity, hosts, parents
+from tocsin_node.core.rules.fan_out import hosts, parents
+from tocsin_node.core.rules.resources import capacity
 
 
 async def idle(ctx):

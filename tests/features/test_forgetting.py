@@ -11,7 +11,7 @@ from tests.support.pipeline import ONCE, Pipeline, day
 from tocsin import Job, Need, Worker
 from tocsin.errors import ApiError
 from tocsin.testing import Cluster
-from tocsin_node.core.rules import backfill, reruns
+from tocsin_node.core.rules.pipelines import backfill, reruns
 from tocsin_node.core.store import ledger, retention
 from tocsin_node.leader import backfills
 

@@ -11,7 +11,7 @@ import pytest
 from tests.support.recovery_site import at, running
 from tocsin._safe_mode import SAFE_MODE_QUEUE
 from tocsin.testing import Cluster
-from tocsin_node.core.rules import outages
+from tocsin_node.core.rules.recovery import outages
 
 RUN = "report/20270301T005000Z"
 

@@ -10,7 +10,9 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.incidents import IncidentStep
-from tocsin_node.core.rules import checks, hosts, jobs
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import WALKS
 from tocsin_node.leader.paused_restore import pause_commands

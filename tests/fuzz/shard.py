@@ -12,7 +12,8 @@ from tocsin_node.core import model as m
 from tocsin_node.core.access import ADMIN_NAMESPACE, ROOT, Actor
 from tocsin_node.core.model import PauseCause
 from tocsin_node.core.result import Applied
-from tocsin_node.core.rules import splitting, zones
+from tocsin_node.core.rules.definitions import zones
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.planning import planner
 from tocsin_node.service.jobs._restored import continued
 

@@ -16,7 +16,8 @@ from tocsin_node.core.model import (
     Overlap,
     RetryPolicy,
 )
-from tocsin_node.core.rules import runs, splitting
+from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.raft.errors import OutcomeUnknown

@@ -8,7 +8,7 @@ from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, freeze, virtu
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import After, Overlap, RunState
-from tocsin_node.core.rules import splitting
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.dispatch import dispatcher, placement
 from tocsin_node.runtime.gathering import REFILL_MS

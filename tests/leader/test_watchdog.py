@@ -11,7 +11,7 @@ from tests.support.leader import JOB, T0_MS, Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import EventKind, Notify, RetryPolicy
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 
 
 def alert_ms(node: Node) -> int | None:

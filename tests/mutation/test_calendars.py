@@ -4,7 +4,8 @@ import pytest
 
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.test_calendars import Life
-from tocsin_node.core.rules import bulk, jobs, occurrences
+from tocsin_node.core.rules import occurrences
+from tocsin_node.core.rules.definitions import bulk, jobs
 from tocsin_node.core.store import history
 
 

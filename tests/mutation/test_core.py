@@ -18,19 +18,11 @@ from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
 from tests.support.machine import Machine
 from tocsin_node.core import machine
-from tocsin_node.core.rules import (
-    alerts,
-    checks,
-    covering,
-    dependants,
-    fence,
-    jobs,
-    lease,
-    limits,
-    notifications,
-    occurrences,
-    runs,
-)
+from tocsin_node.core.rules import checks, covering, fence, lease, occurrences, runs
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules.events import alerts, notifications
+from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store import history, keys
 from tocsin_node.core.store import runs as run_store
 from tocsin_node.core.store.jobs import put_job

@@ -8,7 +8,10 @@ from tests.core import test_children_combined as core
 from tests.features import test_fan_out_combined as client
 from tests.mutation.mutant import Mutation, assert_caught
 from tocsin_node.core.model import FanOut
-from tocsin_node.core.rules import capacity, children, holds, hosts, lease, parents
+from tocsin_node.core.rules import lease
+from tocsin_node.core.rules.fan_out import children, hosts, parents
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.parents import Parents

@@ -7,7 +7,8 @@ from tests.fuzz.log import Observer
 from tests.fuzz.search import Search
 from tests.mutation.mutant import Mutation, assert_caught
 from tocsin_node.core import machine
-from tocsin_node.core.rules import backfill, parents
+from tocsin_node.core.rules.fan_out import parents
+from tocsin_node.core.rules.pipelines import backfill
 
 
 def search():

@@ -23,7 +23,7 @@ from tests.planning import test_backfill
 from tests.support.machine import Machine
 from tests.worker import test_lease
 from tocsin.worker._lease import LeaseTable
-from tocsin_node.core.rules import backfill
+from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.dispatch.capacity import Capacity
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher

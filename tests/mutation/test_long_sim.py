@@ -15,7 +15,7 @@ from tests.product_sim.long.simulation import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core import schemas
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.planning import after_states, waits
 from tocsin_node.planning import backfill as plans
 

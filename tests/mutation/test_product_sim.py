@@ -9,17 +9,11 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import (
-    backfill,
-    children,
-    dependants,
-    holds,
-    late_events,
-    parents,
-    runs,
-    silence,
-    withheld,
-)
+from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.events import late_events, withheld
+from tocsin_node.core.rules.fan_out import children, parents
+from tocsin_node.core.rules.pauses import holds, silence
+from tocsin_node.core.rules.pipelines import backfill, dependants
 from tocsin_node.core.store import results
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.service.jobs import _pauses

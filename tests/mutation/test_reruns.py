@@ -8,7 +8,8 @@ from tests.core import test_covered_results as covered
 from tests.core import test_replica_order as order
 from tests.mutation.mutant import Mutation, assert_caught
 from tocsin_node.core.model import RunState
-from tocsin_node.core.rules import backfill, occurrences, reruns
+from tocsin_node.core.rules import occurrences
+from tocsin_node.core.rules.pipelines import backfill, reruns
 from tocsin_node.core.store import results
 
 OK, FAILED = RunState.SUCCEEDED, RunState.FAILED

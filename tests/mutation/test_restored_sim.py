@@ -10,7 +10,9 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.restored.story import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import dependants, keyed, needs, outages
+from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.pipelines import dependants, needs
+from tocsin_node.core.rules.recovery import outages
 from tocsin_node.core.store import used_keys
 from tocsin_node.planning.handled import Handled
 

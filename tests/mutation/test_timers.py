@@ -8,7 +8,9 @@ from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.product_sim.test_timers import with_timers
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import holds, jobs, keyed
+from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules.pauses import holds
 
 MUTATIONS = (
     Mutation("nothing is replaced", keyed.replaceable, "run.stage.last_token", "True"),

@@ -8,7 +8,7 @@ from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.product_sim.test_updates import with_updates
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import reschedule, updating
+from tocsin_node.core.rules.by_request import reschedule, updating
 
 MUTATIONS = (
     Mutation("nothing is updated", updating.update_runs, "_update(state, run, job)", "pass"),

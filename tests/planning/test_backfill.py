@@ -23,9 +23,9 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import bulk
-from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.rules.definitions import bulk
+from tocsin_node.core.rules.pipelines import backfill as rules
+from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning.audit import Audit, audit, copy_history
 from tocsin_node.planning.backfill import candidates, piece

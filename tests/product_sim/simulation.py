@@ -18,7 +18,7 @@ from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError
-from tocsin_node.core.rules import silence
+from tocsin_node.core.rules.pauses import silence
 
 STEPS = 10
 CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histories

@@ -20,7 +20,7 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.rules.by_request.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.counters import key_scope
 

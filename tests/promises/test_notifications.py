@@ -10,7 +10,7 @@ from tocsin import Context, Job, Notify, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core.model import EventKind
 from tocsin_node.core.model import RunState as CoreState
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 
 

@@ -33,7 +33,7 @@ from tocsin_node.core.model import (
     Window,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
-from tocsin_node.core.rules import bulk
+from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner

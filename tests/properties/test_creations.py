@@ -1,4 +1,4 @@
-"""Many new jobs at once and one by one: what fastpath/jobs.py does is what rules/jobs.py does.
+"""New jobs at once and one by one: fastpath/jobs.py must agree with rules/definitions/jobs.py.
 
 The batches are made as a leader makes them, and meet a state that may have moved on since.
 """
@@ -26,8 +26,8 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.result import Applied, Rejected, Result
-from tocsin_node.core.rules import jobs
-from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules.definitions.zones import with_rules
 from tocsin_node.core.snapshot import snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner

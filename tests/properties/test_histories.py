@@ -19,8 +19,8 @@ from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
 from tests.support.log import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
-from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.lease import blocked
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot, writing
 from tocsin_node.core.store.jobs import put_job

@@ -26,7 +26,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.result import Result
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 

@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.core.rules.definitions.zones import with_rules
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner

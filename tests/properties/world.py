@@ -43,9 +43,10 @@ from tocsin_node.core.model import (
     ScopeLimits,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import holds, lease
+from tocsin_node.core.rules import lease
+from tocsin_node.core.rules.by_request.sweep import Sweep
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.runs import DEADLINE, LAPSED
-from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import audit, copy_history

@@ -18,12 +18,18 @@ from tocsin_node.core import transfer
 from tocsin_node.core.batch import pack
 from tocsin_node.core.movement import MoveState, Step
 from tocsin_node.core.result import Applied
-from tocsin_node.core.rules import backfill, lease, needs, parents, reruns
+from tocsin_node.core.rules import lease
 from tocsin_node.core.sharding import ShardState
 from tocsin_node.planning import downstream, planner
 from tocsin_node.planning.backfill import piece
 from tocsin_node.planning.needs import Judge
 from tocsin_node.replica import State, apply_payloads
+
+try:
+    from tocsin_node.core.rules.fan_out import parents
+    from tocsin_node.core.rules.pipelines import backfill, needs, reruns
+except ImportError:  # before 0.6.0
+    from tocsin_node.core.rules import backfill, needs, parents, reruns
 
 START_MS = 1_780_000_020_000
 MINUTE_MS = 60_000

@@ -24,7 +24,7 @@ from tests.support.api import (
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import RunState
-from tocsin_node.core.rules import splitting
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.service import _sweeps
 
 KEPT = "limits: {runs_per_job: 1000}"

@@ -16,7 +16,7 @@ from tocsin.cli import cli
 from tocsin.errors import FailedPrecondition, NotAllowed
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.command import RelayEvents
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.leader import incidents
 from tocsin_node.shards.copies import receiver, wiring
 

@@ -15,7 +15,8 @@ from tocsin_node.core import transfer
 from tocsin_node.core.model import Cause, FanOut, Misfire, Need, Outcome, Overlap
 from tocsin_node.core.movement import Departure, Step
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import lease, needs
+from tocsin_node.core.rules import lease
+from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.leader import hosts

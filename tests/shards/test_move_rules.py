@@ -9,7 +9,7 @@ from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import After, WideKind
 from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import bulk
+from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.rules.sharding import exclusive
 from tocsin_node.core.sharding import Placement, ShardState
 from tocsin_node.core.store.moves import HISTORY_MAX

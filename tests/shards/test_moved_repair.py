@@ -10,7 +10,7 @@ from tests.support.api import until
 from tests.support.shards import sharded
 from tocsin import Cron, Job, Need, RetryPolicy, Worker
 from tocsin.shards import MoveState
-from tocsin_node.core.rules import repairs
+from tocsin_node.core.rules.pipelines import repairs
 
 YEARLY = {
     "handler": "step",

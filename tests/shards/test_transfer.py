@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import buckets, sorted_ints

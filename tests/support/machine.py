@@ -21,7 +21,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 

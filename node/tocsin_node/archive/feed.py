@@ -18,7 +18,7 @@ from tocsin_node.archive.records import BATCH_BYTES, Batch, Definition, RunGroup
 from tocsin_node.core import schemas
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import Job, Run, namespace_of
-from tocsin_node.core.rules import offboarding
+from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.store.state import Edit, State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice

@@ -14,7 +14,7 @@ from tocsin.cli import _output
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, output_option, pass_settings
 from tocsin_node.cli.restore_jobs import restore_jobs
-from tocsin_node.core.rules import describe
+from tocsin_node.core import describe
 from tocsin_node.recovery import backups
 from tocsin_node.recovery.failed_entry import LeftOut
 from tocsin_node.shards.backup import files

@@ -2,7 +2,7 @@
 
 An incident is one cause that blocks jobs, such as a queue without workers. It is open from the
 `blocked` event that reports it to a subscription until the `unblocked` event. See
-rules/incidents.py.
+rules/events/incidents.py.
 """
 
 from __future__ import annotations

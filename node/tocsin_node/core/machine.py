@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from tocsin_node.core import command as c
-from tocsin_node.core import schemas
+from tocsin_node.core import describe, schemas
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.cluster_records import Restored, Term, TimeBase
 from tocsin_node.core.command import Command
@@ -30,42 +30,17 @@ from tocsin_node.core.model import release_order
 from tocsin_node.core.moving import arrivals, departures
 from tocsin_node.core.moving import home as move_records
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import (
-    access,
-    access_log,
-    alerts,
-    bulk,
-    calendars,
-    checks,
-    describe,
-    erasing,
-    eviction,
-    handled,
-    hosts,
-    incidents,
-    jobs,
-    keyed,
-    late_events,
-    limits,
-    needs,
-    notifications,
-    occurrences,
-    outages,
-    overdue,
-    parents,
-    repairs,
-    reruns,
-    reschedule,
-    restores,
-    runs,
-    sign_ins,
-    stranded,
-    unrepaired,
-    updating,
-    zones,
-)
-from tocsin_node.core.rules import backfill as backfills
+from tocsin_node.core.rules import checks, occurrences, runs
 from tocsin_node.core.rules import fence as fences
+from tocsin_node.core.rules.auth import access, access_log, sign_ins
+from tocsin_node.core.rules.by_request import keyed, reschedule, stranded, updating
+from tocsin_node.core.rules.definitions import bulk, calendars, erasing, jobs, zones
+from tocsin_node.core.rules.events import alerts, incidents, late_events, notifications, overdue
+from tocsin_node.core.rules.fan_out import hosts, parents
+from tocsin_node.core.rules.pipelines import backfill as backfills
+from tocsin_node.core.rules.pipelines import needs, repairs, reruns, unrepaired
+from tocsin_node.core.rules.recovery import handled, outages, restores
+from tocsin_node.core.rules.resources import eviction, limits
 from tocsin_node.core.rules.sharding import (
     anchors,
     copies,

@@ -219,7 +219,7 @@ class Event(Record, frozen=True):
     max_attempts: int = 0
     token: int = 0  # the fencing token of that attempt
     error_kind: str = ""
-    error_message: str = ""  # shortened to `ERROR_CHARS_MAX` of rules/notifications.py
+    error_message: str = ""  # shortened to `ERROR_CHARS_MAX` of rules/events/notifications.py
     # The job's failed runs in a row. For a failure this includes the run itself; for a recovery it
     # counts the failures before the successful run.
     streak: Annotated[int, Since(6)] = 0
@@ -265,8 +265,8 @@ class Schedule(Record, frozen=True):
     dst_fold: str = "auto"  # auto | first | second | both
     start_time_ms: int | None = None
     end_time_ms: int | None = None
-    # The tzdata release whose zone rules the schedule uses; see rules/zones.py. Empty if the
-    # schedule needs no zone rules, or was stored by a release that did not record them.
+    # The tzdata release whose zone rules the schedule uses; see rules/definitions/zones.py. Empty
+    # if the schedule needs no zone rules, or was stored by a release that did not record them.
     rules: str = ""
     # A tzdata update can shift a local time across the job's mark. These two fields correct for
     # that, as sorted UTC seconds. The times in `decided_s` must not fire, because their local times
@@ -332,7 +332,7 @@ class OnExcluded(enum.StrEnum):
 
 
 class WideKind(enum.StrEnum):
-    """The kinds of bulk operation; see rules/bulk.py."""
+    """The kinds of bulk operation; see rules/definitions/bulk.py."""
 
     CALENDAR = "calendar"
     TZDATA = "tzdata"
@@ -340,7 +340,7 @@ class WideKind(enum.StrEnum):
 
 
 class BulkOperation(Record, frozen=True):
-    """A change to many jobs or runs, applied in bounded log entries; see rules/bulk.py."""
+    """A change to many jobs or runs, applied in bounded log entries."""
 
     id: int  # log index of the entry that began it
     kind: WideKind
@@ -420,7 +420,7 @@ class JobSpec(Record, frozen=True):
     on_excluded: OnExcluded = OnExcluded.SKIP
     # the version of each calendar in `exclusions`, when last planned
     calendars: tuple[int, ...] = ()
-    notify: Notify | None = None  # set for a subscription; see rules/notifications.py
+    notify: Notify | None = None  # set for a subscription; see rules/events/notifications.py
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished runs to keep; 0: `Limits.runs_per_job`
     # How many of a run's attempts may be stopped by a worker that is shutting down (draining)
@@ -525,7 +525,8 @@ class Pause(Record, frozen=True):
     hold_index: int = 0  # log index at which the hold began; 0: the pause is not a hold
     until_ms: int = 0  # when it ends; 0: when the job is resumed
     # The name of the newest run that an upstream job (`after`) created during the hold. Once too
-    # many runs are waiting, further ones are merged into that run; see `cover` in rules/holds.py.
+    # many runs are waiting, further ones are merged into that run; see `cover` in
+    # rules/pauses/holds.py.
     newest: str = ""
     cause: Annotated[PauseCause | None, Since(8)] = None  # None: see planning/pause_causes.py
     is_automatic: Annotated[bool, Since(8)] = False  # `pause_after_failures` began the hold
@@ -570,7 +571,7 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
-    # True if the attempt's output was evicted to free memory; see rules/eviction.py.
+    # True if the attempt's output was evicted to free memory; see rules/resources/eviction.py.
     output_dropped: Annotated[bool, Since(5)] = False
     # Extra data from the worker, such as a process's output and exit code. Nodes do not interpret
     # it.
@@ -658,7 +659,7 @@ class Extra(enum.IntEnum):
 
 
 class KeyState(enum.IntEnum):
-    """A keyed run's place among the runs of its job and key; see rules/keyed.py."""
+    """A keyed run's place among the runs of its job and key; see rules/by_request/keyed.py."""
 
     NEWEST = 0
     RETRIED = 1  # it is the newest, but it has ended before, so it cannot be replaced
@@ -762,7 +763,9 @@ class RunProgress(Record, frozen=True):
     # Since when the run's `needs_timeout` is stopped, or 0; and the length of its earlier stops.
     timeout_stop_time_ms: Annotated[int, Since(8)] = 0
     timeout_stopped_ms: Annotated[int, Since(8)] = 0
-    is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see rules/handled.py
+    is_handled: Annotated[bool, Since(8)] = (
+        False  # why it is cancelled; see rules/recovery/handled.py
+    )
 
 
 class Run(Record, frozen=True):
@@ -1007,7 +1010,7 @@ class ScopeLimits(Record, frozen=True):
     burst: int = 1  # size of the token bucket
     paused: bool = False  # if True, no run is granted
     note: str = ""  # who paused it and why
-    level: int = 0  # the token bucket's content at `level_time_ms`; see rules/limits.py
+    level: int = 0  # the token bucket's content at `level_time_ms`; see rules/resources/limits.py
     level_time_ms: int = 0
     rate_interval_ms: int = SECOND_MS
     until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed

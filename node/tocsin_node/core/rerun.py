@@ -99,7 +99,9 @@ class Rerun(Record, frozen=True):
     time_ms: int
     # The backfilled job comes first. Every other job is listed after the jobs that it needs.
     jobs: tuple[RerunJob, ...]
-    is_repair: Annotated[bool, Since(7)] = False  # False for a backfill; see rules/repairs.py
+    is_repair: Annotated[bool, Since(7)] = (
+        False  # False for a backfill; see rules/pipelines/repairs.py
+    )
 
     @property
     def listed(self) -> tuple[RerunJob, ...]:

@@ -1,7 +1,8 @@
 """The limits that namespaces share, and how each behaves when it is full.
 
 This module reads no state, so it also serves limits that are local to a node. For the replicated
-resources, `rules/capacity.py` reads usage and rejects requests, and `rules/eviction.py` evicts.
+resources, `rules/resources/capacity.py` reads usage and rejects requests, and
+`rules/resources/eviction.py` evicts.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ class Recipient(Record, frozen=True):
 
 
 class Withheld(Record, frozen=True):
-    """An event that is not delivered yet because of a pause; see rules/withheld.py.
+    """An event that is not delivered yet because of a pause; see rules/events/withheld.py.
 
     Only the newest event is kept for each problem of a job, and for each kind of cluster alarm.
     """

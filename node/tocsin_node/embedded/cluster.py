@@ -27,7 +27,7 @@ from tocsin_node.config import Config, parse
 from tocsin_node.core.command import Expire
 from tocsin_node.core.model import SECOND_MS
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules import needs
+from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.state import State
 from tocsin_node.embedded.engine import EmbeddedEngine, Log
 from tocsin_node.embedded.loop import SteppedLoop

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from tocsin_node.core.command import Command, EndBackfill, RequestKey, RerunTimes
 from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import repairs, reruns
-from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.rules.pipelines import backfill as rules
+from tocsin_node.core.rules.pipelines import repairs, reruns
+from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece, repair_step
 from tocsin_node.replica import Changes, Replica

@@ -1,9 +1,9 @@
 """The leader loop that performs bulk operations (wide changes) in bounded pieces.
 
 It chooses the jobs that an operation affects and decides when the operation has finished. The state
-machine checks each step; core/rules/bulk.py also explains how to add a kind of operation. Jobs are
-handled in order of name, and the state stores the last finished name (the "cursor"). A new leader
-continues from there, and repeating a step has no effect.
+machine checks each step; core/rules/definitions/bulk.py also explains how to add a kind of
+operation. Jobs are handled in order of name, and the state stores the last finished name (the
+"cursor"). A new leader continues from there, and repeating a step has no effect.
 
 Each piece is proposed after the previous one has been applied, so a large operation does not starve
 other work. If a job comes due before the operation reaches it, the ticker replans that job.
@@ -20,7 +20,7 @@ from itertools import islice
 from tocsin_node.core.command import AdvanceWide, Command, EndWide
 from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import bulk
+from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner

@@ -18,8 +18,10 @@ from msgspec.structs import asdict
 
 from tocsin_node.core.command import SetByteLimits
 from tocsin_node.core.model import ByteLimits
-from tocsin_node.core.rules import capacity, dependants, notifications
-from tocsin_node.core.rules.eviction import has_excess_output
+from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.resources.eviction import has_excess_output
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica

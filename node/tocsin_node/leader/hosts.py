@@ -15,9 +15,11 @@ from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
 from tocsin_node.core.model import Overlap, Run, RunState
-from tocsin_node.core.rules import holds, hosts, offboarding
-from tocsin_node.core.rules.children import HOST_ABSENT
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.fan_out import hosts
+from tocsin_node.core.rules.fan_out.children import HOST_ABSENT
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions

@@ -19,7 +19,8 @@ from collections.abc import Hashable, Iterator
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import INCIDENT_EVENTS, Job, ScopeKind, namespace_of
-from tocsin_node.core.rules import incidents, silence
+from tocsin_node.core.rules.events import incidents
+from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.loop import LeaderLoop

@@ -1,12 +1,12 @@
 """The leader loop that sends subscriptions the events that were held back during a pause.
 
-core/rules/late_events.py decides which of those events can be sent.
+core/rules/events/late_events.py decides which of those events can be sent.
 """
 
 from __future__ import annotations
 
 from tocsin_node.core.command import SendWithheld
-from tocsin_node.core.rules import late_events
+from tocsin_node.core.rules.events import late_events
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice

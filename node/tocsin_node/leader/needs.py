@@ -16,7 +16,7 @@ from itertools import filterfalse
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns, SwitchTimeouts
 from tocsin_node.core.model import Run, RunState
-from tocsin_node.core.rules import needs as rules
+from tocsin_node.core.rules.pipelines import needs as rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, within_namespace

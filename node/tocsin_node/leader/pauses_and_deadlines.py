@@ -12,7 +12,7 @@ from collections.abc import Callable
 from tocsin_node.core.command import Command, PauseGate, RaiseOverdue, RequestKey, ResumeJob
 from tocsin_node.core.model import FinishDeadline, Pause, ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.pauses_and_deadlines import Timed
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop

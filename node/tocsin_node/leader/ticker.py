@@ -26,7 +26,8 @@ from tocsin_node.core.batch import Fires, MixedFires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.result import HALTED, Reason, Rejected
-from tocsin_node.core.rules import capacity, restores
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.leader.firing_order import FiringOrder
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop

@@ -1,8 +1,8 @@
 """The leader loop that raises `must_succeed_within` alerts.
 
 It also writes a log message when an alert starts or ends, when a run fails permanently, and when a
-full subscription drops events. core/rules/alerts.py decides from the replicated state whether a job
-is late. Raising an alert twice has no effect.
+full subscription drops events. core/rules/events/alerts.py decides from the replicated state
+whether a job is late. Raising an alert twice has no effect.
 """
 
 from __future__ import annotations

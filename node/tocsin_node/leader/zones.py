@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from tocsin_node.core.command import SetZones
 from tocsin_node.core.model import CalendarSpec, JobSpec, ZoneRules
-from tocsin_node.core.rules import zones
+from tocsin_node.core.rules.definitions import zones
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Replica
 from tocsin_node.runtime import gc_tuning

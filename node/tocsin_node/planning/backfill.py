@@ -1,7 +1,7 @@
 """Finds the occurrences that a backfill runs next, in bounded steps.
 
-The leader calls this with the current state. core/rules/backfill.py checks each step against the
-ledger.
+The leader calls this with the current state. core/rules/pipelines/backfill.py checks each step
+against the ledger.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from itertools import islice
 from tocsin_node.core.command import AdvanceWide, BackfillRuns, RepairTimes
 from tocsin_node.core.model import SECOND_MS, BulkOperation, OnExcluded, Range, RunState, Span
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import repairs
-from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.rules.pipelines import backfill as rules
+from tocsin_node.core.rules.pipelines import repairs
+from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner, windows
 from tocsin_node.planning.audit import JobHistory, copy_history, times_of

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
-from tocsin_node.core.rules import needs
+from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.planning.causes import Blockage, Causes, RepairPeriod, Sees
 from tocsin_node.planning.needs import Why

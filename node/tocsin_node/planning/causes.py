@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from tocsin_node.core.model import Run, RunState, namespace_of
-from tocsin_node.core.rules import holds
-from tocsin_node.core.rules.needs import unmet_cause
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines.needs import unmet_cause
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
 

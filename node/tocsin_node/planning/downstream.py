@@ -9,7 +9,7 @@ from graphlib import TopologicalSorter
 
 from tocsin_node.core.model import SECOND_MS, Job, Need, OnExcluded, Run
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import needs as rules
+from tocsin_node.core.rules.pipelines import needs as rules
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.planning.causes import is_waiting

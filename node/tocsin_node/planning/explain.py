@@ -30,8 +30,8 @@ from tocsin_node.core.model import (
     Span,
     utc_name,
 )
-from tocsin_node.core.rules.backfill import REASON
-from tocsin_node.core.rules.children import summary
+from tocsin_node.core.rules.fan_out.children import summary
+from tocsin_node.core.rules.pipelines.backfill import REASON
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Job, Need
-from tocsin_node.core.rules.dependants import upstream_jobs
+from tocsin_node.core.rules.pipelines.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.schedule import BadSchedule

@@ -1,7 +1,7 @@
 """Finds the work that a lost cluster can have handled, given the instant until which it worked.
 
 Work is handled only if the backup shows that nothing would have stopped it. In any doubt it is left
-to run, or to wait for its inputs. core/rules/handled.py applies the commands.
+to run, or to wait for its inputs. core/rules/recovery/handled.py applies the commands.
 """
 
 from __future__ import annotations
@@ -32,8 +32,10 @@ from tocsin_node.core.model import (
     utc_name,
     utc_text,
 )
-from tocsin_node.core.rules import dependants, holds, restores
-from tocsin_node.core.rules.handled import is_waiting
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.recovery.handled import is_waiting
 from tocsin_node.core.rules.runs import DEADLINE
 from tocsin_node.core.store.ledger import HANDLED
 from tocsin_node.core.store.state import State

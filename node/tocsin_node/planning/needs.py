@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
     utc_text,
 )
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State

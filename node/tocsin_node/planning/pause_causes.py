@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from tocsin import _older_messages
 from tocsin_node.core.model import SECOND_MS, Job, PauseCause, ScopeLimits
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 
 

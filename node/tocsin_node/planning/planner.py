@@ -5,7 +5,7 @@ occurrences under the old definition. The current time is always an argument.
 core/rules/occurrences.py checks the decisions against the state and applies the overlap policy.
 Jobs with exclusion calendars are planned by exclusions.py. A `calendars` argument holds those of
 the job's definition, in order (`State.calendars_of`). `restored_ms` is the time of the latest
-restore (core/rules/restores.py), at which a late run's period ends.
+restore (core/rules/recovery/restores.py), at which a late run's period ends.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from tocsin_node.core.model import (
     ScheduleKind,
     WideKind,
 )
-from tocsin_node.core.rules import bulk, restores, zones
+from tocsin_node.core.rules.definitions import bulk, zones
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable, misfire_ends
@@ -249,7 +250,7 @@ def by_rules(
     """A job's schedules and plan under other zone rules, continuing from its mark.
 
     Args:
-        rules: the tzdata release to use for each zone; see core/rules/zones.py.
+        rules: the tzdata release to use for each zone; see core/rules/definitions/zones.py.
         calendars: the job's calendars under these rules.
     """
     mark_ms = job.mark_time_ms

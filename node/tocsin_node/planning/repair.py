@@ -1,4 +1,4 @@
-"""Surveys a period of a pipeline, and plans its repair (see core/rules/repairs.py).
+"""Surveys a period of a pipeline, and plans its repair (see core/rules/pipelines/repairs.py).
 
 The survey covers the named jobs, the jobs below them, and the times that all those need. Any other
 job takes part only with the times that need a repaired time. The plan and the progress of a repair
@@ -18,8 +18,11 @@ from graphlib import CycleError, TopologicalSorter
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import holds, offboarding, reruns, runs
-from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import graph, windows

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tocsin_node.core.model import SCHEDULED_CAUSES, Job, Run, WideKind
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import backfill, reruns
+from tocsin_node.core.rules.pipelines import backfill, reruns
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner, windows
 from tocsin_node.planning.needs import Answer, Gap, Question, Why

@@ -17,7 +17,7 @@ from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.core.model import Scope, ScopeKind
-from tocsin_node.core.rules.limits import GATES_MAX
+from tocsin_node.core.rules.resources.limits import GATES_MAX
 from tocsin_node.core.snapshot import held_runs
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore

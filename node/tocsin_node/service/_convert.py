@@ -44,9 +44,11 @@ from tocsin_node.core.model import (
     ScheduleKind,
     idempotency_key,
 )
-from tocsin_node.core.rules import children, silence, unrepaired
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
+from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.alerts import PlanFailure
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State

@@ -14,7 +14,7 @@ from tocsin_node.core.model import (
     Schedule,
     utc_name,
 )
-from tocsin_node.core.rules import bulk
+from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.schedule import exclusion_of, load_zone, local_text

@@ -44,7 +44,8 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
-from tocsin_node.core.rules import offboarding, unrepaired
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 

@@ -27,8 +27,8 @@ from tocsin_node.core.command import RequestKey, SweepRuns
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.core.movement import ArrivalStep
 from tocsin_node.core.rules import runs as core_runs
-from tocsin_node.core.rules import splitting
-from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.rules.by_request.sweep import Sweep
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.schemas import MARKS_KEYS
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica

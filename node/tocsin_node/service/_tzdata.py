@@ -1,8 +1,8 @@
 """The calls behind `tocsin cluster tzdata`: status, preview and apply.
 
 A new tzdata release is applied only when every member has it. Applying it starts a bulk operation
-that recomputes the next time of each affected job (core/rules/zones.py). The preview uses the same
-planning code, so the two agree.
+that recomputes the next time of each affected job (core/rules/definitions/zones.py). The preview
+uses the same planning code, so the two agree.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tocsin_node.core.model import (
     release_order,
 )
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import bulk, zones
+from tocsin_node.core.rules.definitions import bulk, zones
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.zones import ZoneKeeper, zones_of
 from tocsin_node.planning import planner

@@ -12,8 +12,8 @@ from tocsin_node.admission import RequestError, Violations, calendar_name
 from tocsin_node.admission.calendars import DAY_S, calendar_spec
 from tocsin_node.core.command import Command, DeleteCalendar, SetCalendar
 from tocsin_node.core.model import SECOND_MS, Calendar, CalendarSpec, WideKind
-from tocsin_node.core.rules import bulk
-from tocsin_node.core.rules import calendars as rules
+from tocsin_node.core.rules.definitions import bulk
+from tocsin_node.core.rules.definitions import calendars as rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.replica import Replica

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core import shares
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.replica import Replica
 from tocsin_node.service.access.caller import ALL, Caller, Role
 

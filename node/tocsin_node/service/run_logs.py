@@ -11,7 +11,7 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role

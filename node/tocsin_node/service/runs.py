@@ -30,7 +30,7 @@ from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import runs as core_runs
-from tocsin_node.core.rules import splitting
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Sees

@@ -7,7 +7,7 @@ from tests.product_sim.sharded import cluster
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.errors import AttemptFailed
 from tocsin_node.core import snapshot
-from tocsin_node.core.rules.limits import pause_gate
+from tocsin_node.core.rules.resources.limits import pause_gate
 from tocsin_node.core.sharding import HOME
 from tocsin_node.leader.paused_restore import pause_commands
 from tocsin_node.shards.backup.settle import copy_tables

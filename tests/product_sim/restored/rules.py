@@ -12,7 +12,7 @@ from collections import Counter
 
 from tests.product_sim.long.schedules import text
 from tocsin_node.core.model import Outcome, RunState, idempotency_key
-from tocsin_node.core.rules.needs import unmet_cause
+from tocsin_node.core.rules.pipelines.needs import unmet_cause
 from tocsin_node.planning.windows import range_timetable
 
 POLICIES = ("misfire", "overlap", "deadline")

@@ -23,7 +23,7 @@ from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.client import AsyncClient
 from tocsin.errors import ApiError, AttemptFailed
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.schedule import ZoneDatabase
 from tocsin_node.schedule.zone import packaged_rules
 

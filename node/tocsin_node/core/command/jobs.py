@@ -121,7 +121,7 @@ class TriggerJob(Command, frozen=True, tag=7):
     # The names of the arguments in `payload` that come from the job, and not from the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
     only: Annotated[tuple[str, ...], Since(7)] = ()  # if set, run only these parts or hosts
-    key: Annotated[str, Since(8)] = ""  # see rules/keyed.py
+    key: Annotated[str, Since(8)] = ""  # see rules/by_request/keyed.py
     keep_existing: Annotated[bool, Since(8)] = False  # leave the key's replaceable run unchanged
     # Set for a timer from a backup, which is refused if the job has used its key or name.
     is_restored: Annotated[bool, Since(9)] = False
@@ -141,7 +141,7 @@ class CancelKey(Command, frozen=True, tag=211):
 
 
 class SkipHandled(Command, frozen=True, tag=233):
-    """Skips some of the work of a job that was done before a restore; see rules/handled.py."""
+    """Skips some of a job's work that was done before a restore; see rules/recovery/handled.py."""
 
     schema: ClassVar[int] = 8
 

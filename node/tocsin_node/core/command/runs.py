@@ -150,7 +150,7 @@ class MoveRuns(Command, frozen=True, tag=19):
 
 
 class UpdateRuns(Command, frozen=True, tag=215):
-    """Gives one batch of a job's unstarted runs its current definition; see rules/updating.py."""
+    """Gives one batch of a job's unstarted runs its current definition."""
 
     schema: ClassVar[int] = 8
 
@@ -234,7 +234,7 @@ class RescheduleRun(Command, frozen=True, tag=210):
 
 
 class DismissFailures(Command, frozen=True, tag=247):
-    """Stops listing a job's failed nominal times in a period; see rules/unrepaired.py."""
+    """Stops listing a job's failed nominal times in a period; see rules/pipelines/unrepaired.py."""
 
     schema: ClassVar[int] = 8
 

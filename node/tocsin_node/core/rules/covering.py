@@ -12,7 +12,8 @@ from itertools import chain, islice
 from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Job, Outcome, Range, Run, utc_name
-from tocsin_node.core.rules import offboarding, restores
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import in_creation_order

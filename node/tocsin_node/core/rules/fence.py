@@ -13,7 +13,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import Fence
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.store.state import State
 

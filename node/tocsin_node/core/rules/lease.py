@@ -26,7 +26,10 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import children, holds, limits, offboarding
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.access import missing_grant

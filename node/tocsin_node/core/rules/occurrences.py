@@ -30,16 +30,12 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import (
-    bulk,
-    capacity,
-    checks,
-    covering,
-    offboarding,
-    overdue,
-    restores,
-    runs,
-)
+from tocsin_node.core.rules import checks, covering, runs
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.definitions import bulk
+from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job

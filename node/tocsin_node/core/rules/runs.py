@@ -48,25 +48,16 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import (
-    alerts,
-    auto_pause,
-    capacity,
-    checks,
-    children,
-    dependants,
-    holds,
-    limits,
-    needs,
-    notifications,
-    overdue,
-    params,
-    reruns,
-    unrepaired,
-)
+from tocsin_node.core.rules import checks
 from tocsin_node.core.rules import lease as leases
+from tocsin_node.core.rules.by_request import params
+from tocsin_node.core.rules.by_request.sweep import Sweep
+from tocsin_node.core.rules.events import alerts, notifications, overdue
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import auto_pause, holds
+from tocsin_node.core.rules.pipelines import dependants, needs, reruns, unrepaired
+from tocsin_node.core.rules.resources import capacity, limits
 from tocsin_node.core.rules.sharding import anchors
-from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job

@@ -16,7 +16,9 @@ from msgspec.structs import astuple
 from tocsin_node.core.model import Outcome, Range, Span
 
 EXCLUDED = "excluded"  # the reason of a time that a calendar excludes
-HANDLED = "handled"  # the reason of a time that was done before a restore; see rules/handled.py
+HANDLED = (
+    "handled"  # the reason of a time that was done before a restore; see rules/recovery/handled.py
+)
 RANGES_MAX = 1_000  # per job; about 300 bytes each
 # `Ledger.epoch` has this value if several jobs may share the ledger. Copy such a ledger before
 # writing to it.

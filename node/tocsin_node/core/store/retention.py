@@ -32,7 +32,9 @@ class Series(Record, frozen=True):
     # Each run's period: how far it reaches before and after the nominal time, and its count.
     shape: tuple[int, int, int]
     is_merged: bool = False  # as in `Period`
-    is_handled: Annotated[bool, Since(9)] = False  # They count as successes; see rules/handled.py.
+    is_handled: Annotated[bool, Since(9)] = (
+        False  # They count as successes; see rules/recovery/handled.py.
+    )
 
     def between(self, after_ms: int, until_ms: int) -> range:
         """The times in (after_ms, until_ms]."""

@@ -235,7 +235,9 @@ class State:
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
         self.incarnation = ""  # changes when the cluster is founded or restored
         self.restored: Restored | None = None  # the latest restore from a backup
-        self.outages: tuple[tuple[int, int], ...] = ()  # oldest first; see rules/outages.py
+        self.outages: tuple[
+            tuple[int, int], ...
+        ] = ()  # oldest first; see rules/recovery/outages.py
         self.time_ms = 0  # cluster time: the newest timestamp of any applied log entry
         self.base: TimeBase | None = None  # the source of cluster time
         self.tzdata = ""  # release of the time zone database that the cluster plans with
@@ -257,9 +259,9 @@ class State:
         self.relay = Relay()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job
-        self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/silence.py
+        self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/pauses/silence.py
         # The events whose delivery a pause has delayed, by job, or under "" for cluster alarms. See
-        # rules/withheld.py.
+        # rules/events/withheld.py.
         self.withheld: dict[str, tuple[Withheld, ...]] = {}
         self.deadlines: dict[str, FinishDeadline] = {}  # `finish_within` deadlines, by run or job
         self.calendars: dict[str, Calendar] = {}  # by name
@@ -350,7 +352,8 @@ class State:
         self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
         # The log index of the newest grant that was made under a concurrency limit of one, in any
-        # scope. rules/limits.py uses it to refuse a second grant in the same entry and scope.
+        # scope. rules/resources/limits.py uses it to refuse a second grant in the same entry and
+        # scope.
         self.alone_index = 0
         # By run, the concurrency key and limit of each leased run whose job was deleted or has
         # changed its key.

@@ -31,8 +31,8 @@ class Manifest(Record, frozen=True):
     gates: int
     hosts: int
     operations: tuple[int, ...]  # ids of bulk operations and reruns
-    restore_time_ms: Annotated[int, Since(8)] = 0  # see rules/restores.py
-    outages: Annotated[tuple[tuple[int, int], ...], Since(9)] = ()  # see rules/outages.py
+    restore_time_ms: Annotated[int, Since(8)] = 0  # see rules/recovery/restores.py
+    outages: Annotated[tuple[tuple[int, int], ...], Since(9)] = ()  # see rules/recovery/outages.py
 
 
 class Transfer(Record, frozen=True):

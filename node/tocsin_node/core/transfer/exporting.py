@@ -37,7 +37,9 @@ from tocsin_node.core.model import (
     is_rerun_name,
     namespace_of,
 )
-from tocsin_node.core.rules import capacity, restores, zones
+from tocsin_node.core.rules.definitions import zones
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.snapshot import Encoder
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas, snapshot
 from tocsin_node.core.model import Extra, Host, ScopeLimits, namespace_of, release_order
-from tocsin_node.core.rules import outages, restores
-from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.rules.by_request.sweep import Sweep
+from tocsin_node.core.rules.recovery import outages, restores
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
 from tocsin_node.core.transfer.exporting import LENGTH_BYTES

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import WideKind
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import capacity
-from tocsin_node.core.rules.hosts import ROSTER_MAX
-from tocsin_node.core.rules.limits import GATES_MAX
-from tocsin_node.core.rules.zones import ZONES_MAX
+from tocsin_node.core.rules.definitions.zones import ZONES_MAX
+from tocsin_node.core.rules.fan_out.hosts import ROSTER_MAX
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.resources.limits import GATES_MAX
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
 from tocsin_node.core.transfer.exporting import RESERVED

@@ -10,10 +10,12 @@ from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
 from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope, ScopeKind
-from tocsin_node.core.rules import holds, limits, offboarding
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules.children import passed_by
-from tocsin_node.core.rules.parents import is_ending
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.fan_out.children import passed_by
+from tocsin_node.core.rules.fan_out.parents import is_ending
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica

@@ -7,8 +7,11 @@ from datetime import UTC, datetime
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, JobSpec, Overlap, Run, RunState
-from tocsin_node.core.rules import holds, limits, offboarding, parents
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.fan_out import parents
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features

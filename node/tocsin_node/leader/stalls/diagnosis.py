@@ -13,7 +13,8 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import holds, offboarding
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State

@@ -21,7 +21,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKind, namespace_of
-from tocsin_node.core.rules import notifications, silence
+from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions

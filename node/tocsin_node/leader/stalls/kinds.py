@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits
-from tocsin_node.core.rules import limits
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.planning import pause_causes
 from tocsin_node.planning.causes import RepairPeriod

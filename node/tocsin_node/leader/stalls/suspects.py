@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.model import CHILD_MARK
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 
 COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop

@@ -12,8 +12,8 @@ from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
 from tocsin_node.admission import Parent, RequestError, printable
 from tocsin_node.core.access import ADMIN_NAMESPACE, team_of
 from tocsin_node.core.model import ALARM_EVENTS, JobSpec, Run, namespace_of
-from tocsin_node.core.rules import offboarding
-from tocsin_node.core.rules.all_namespaces import is_for_all
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.auth.all_namespaces import is_for_all
 from tocsin_node.core.store.access import Access, missing_grant
 from tocsin_node.core.store.state import State
 

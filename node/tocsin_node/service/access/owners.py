@@ -1,6 +1,6 @@
 """Restricts a namespace's owner to managing that namespace's principals and tokens.
 
-The checks that must hold when the command is applied are in core/rules/teams.py.
+The checks that must hold when the command is applied are in core/rules/auth/teams.py.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 from tocsin.v1 import access_pb2
 from tocsin_node.admission import RequestError, printable
 from tocsin_node.core.access import NamespacePolicy, Principal, Token, team_of
-from tocsin_node.core.rules.teams import PRINCIPALS_MAX
+from tocsin_node.core.rules.auth.teams import PRINCIPALS_MAX
 from tocsin_node.core.store.access import Access
 from tocsin_node.service.access.caller import Caller, Role
 

@@ -22,7 +22,7 @@ from tocsin_node.core.access import (
 )
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
-from tocsin_node.core.rules import access as rules
+from tocsin_node.core.rules.auth import access as rules
 from tocsin_node.core.store.access import AccessLog
 from tocsin_node.monitoring.expiry import replace_time_ms
 from tocsin_node.service import _convert, status

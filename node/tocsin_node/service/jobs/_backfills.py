@@ -1,6 +1,6 @@
 """The backfill methods of JobService: start, preview, inspect and cancel.
 
-The rules are in core/rules/backfill.py, and leader/backfills.py creates the runs.
+The rules are in core/rules/pipelines/backfill.py, and leader/backfills.py creates the runs.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import Command
 from tocsin_node.core.model import BulkOperation, Cause, Job, Run, RunState, WideKind
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import reruns
-from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.rules.pipelines import backfill as rules
+from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store.results import backfill_floor_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import downstream, graph

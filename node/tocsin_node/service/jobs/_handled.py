@@ -13,7 +13,7 @@ from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import CHILD_MARK, utc_text
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import restores
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.planning.handled import Handled, Step
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.slicing import TimeSlice

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from tocsin_node.admission import refuse_field
 from tocsin_node.core.model import Job, JobSpec
-from tocsin_node.core.rules import holds
-from tocsin_node.core.rules.zones import bare
+from tocsin_node.core.rules.definitions.zones import bare
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.needs import time_text

@@ -11,8 +11,11 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
-from tocsin_node.core.rules import holds, offboarding, restores, splitting
+from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import pause_causes, planner

@@ -9,7 +9,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.command import CreateJob, PauseJob, Plan, RequestKey, RestoredJob
 from tocsin_node.core.model import Job, PauseCause
-from tocsin_node.core.rules import holds
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.service._convert import PAUSE_CAUSE

@@ -25,8 +25,8 @@ from tocsin_node.core import machine, schemas, shares
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Job, Run, idempotency_key, manual_run_name, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
-from tocsin_node.core.rules import keyed
-from tocsin_node.core.rules.jobs import created_by
+from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.definitions.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn

@@ -8,8 +8,8 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Job, Schedule
-from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.core.rules.definitions import calendars as calendar_rules
+from tocsin_node.core.rules.definitions.zones import with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.replica import Replica

@@ -12,7 +12,9 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Cause, Job, Run, namespace_of
-from tocsin_node.core.rules import backfill, capacity, holds
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import backfill
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.explain import behind, for_later

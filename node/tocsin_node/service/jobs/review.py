@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     namespace_of,
 )
-from tocsin_node.core.rules import updating
+from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline

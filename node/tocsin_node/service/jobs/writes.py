@@ -22,10 +22,14 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
-from tocsin_node.core.rules import all_namespaces, checks, dependants, holds, restores, silence
-from tocsin_node.core.rules import calendars as calendar_rules
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.auth import all_namespaces
+from tocsin_node.core.rules.definitions import calendars as calendar_rules
+from tocsin_node.core.rules.definitions.zones import bare, with_rules
+from tocsin_node.core.rules.pauses import holds, silence
+from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts, ties
-from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.paused_restore import in_safe_mode
 from tocsin_node.leader.zones import ZoneKeeper

@@ -8,7 +8,7 @@ from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node.core.model import Job, JobSpec, Run, utc_name
-from tocsin_node.core.rules import needs
+from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.blocked_jobs import WAITING_MAX, after_jobs
 from tocsin_node.planning.causes import Causes

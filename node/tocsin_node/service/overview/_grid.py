@@ -7,7 +7,7 @@ from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, Job, Run, RunState
-from tocsin_node.core.rules.children import is_done
+from tocsin_node.core.rules.fan_out.children import is_done
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller

@@ -12,8 +12,8 @@ from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import DAY_MS, Condition, Job
-from tocsin_node.core.rules import needs
-from tocsin_node.core.rules.dependants import upstream_jobs
+from tocsin_node.core.rules.pipelines import needs
+from tocsin_node.core.rules.pipelines.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import periods
 from tocsin_node.planning.causes import Causes, Sees

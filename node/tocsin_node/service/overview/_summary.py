@@ -12,7 +12,8 @@ from heapq import nlargest
 from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
-from tocsin_node.core.rules import children, needs
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time

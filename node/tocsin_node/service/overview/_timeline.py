@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tocsin.v1.overview_pb2 import GetTimelineResponse
 from tocsin_node.core.model import Job, Outcome, Range, utc_name
-from tocsin_node.core.rules.backfill import REASON
+from tocsin_node.core.rules.pipelines.backfill import REASON
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.planner import latest_time

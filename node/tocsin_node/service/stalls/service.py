@@ -13,8 +13,8 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import namespace_of
-from tocsin_node.core.rules import updating
-from tocsin_node.core.rules.stranded import is_outdated
+from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.rules.by_request.stranded import is_outdated
 from tocsin_node.leader.stalls.diagnosis import Diagnosis, Serving
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert

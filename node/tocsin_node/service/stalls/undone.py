@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job, namespace_of
-from tocsin_node.core.rules import unrepaired
+from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.runtime.slicing import TimeSlice

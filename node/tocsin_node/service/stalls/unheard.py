@@ -9,7 +9,7 @@ from tocsin._specs.subscription_words import add_blocked_command
 from tocsin.v1 import job_pb2
 from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, RunState, namespace_of
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.kinds import EXAMPLES

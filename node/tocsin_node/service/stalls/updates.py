@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from tocsin.v1.job_pb2 import MoveRunsResponse
 from tocsin_node.core import machine
 from tocsin_node.core.command import RequestKey, UpdateRuns
-from tocsin_node.core.rules import updating
+from tocsin_node.core.rules.by_request import updating
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 
 from tocsin.v1.usage_pb2 import QueueDemand
 from tocsin_node.core.model import Cause, Job, Overlap, Run, Scope, ScopeKind, namespace_of
-from tocsin_node.core.rules import lease, limits
+from tocsin_node.core.rules import lease
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State

@@ -15,7 +15,7 @@ from tocsin._specs.times import shown_elapsed
 from tocsin.v1 import usage_pb2 as pb
 from tocsin_node.core import schemas, shares
 from tocsin_node.core.model import ScopeKind
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.shares import Resource, WhenFull
 from tocsin_node.monitoring.lateness import Lateness, Percentiles
 from tocsin_node.replica import Replica

@@ -12,7 +12,7 @@ from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
 from tocsin_node.core import machine
 from tocsin_node.core.command import JoinHost, RemoveHost, digest
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import hosts
+from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.leader.dispatch.features import host_feature
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.replica import Refused, Replica

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from tocsin_node.core.batch import Group, Successes
 from tocsin_node.core.command import Command
 from tocsin_node.core.result import Result
-from tocsin_node.core.rules import splitting
+from tocsin_node.core.rules.resources import splitting
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.workers._reports import GROUP_BYTES_MAX, RETRY_S

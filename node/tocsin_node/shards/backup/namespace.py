@@ -15,7 +15,7 @@ from tocsin.types import Job, Trigger
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 from tocsin_node.core.model import Cause, JobSpec, Origin, Run, RunState, namespace_of
-from tocsin_node.core.rules import params
+from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.state import State
 from tocsin_node.recovery.backups import BackupError

@@ -12,7 +12,7 @@ from typing import Any
 
 from tocsin._durable import make_folder
 from tocsin_node.config import Config
-from tocsin_node.core.rules.limits import pause_gate
+from tocsin_node.core.rules.resources.limits import pause_gate
 from tocsin_node.core.sharding import HOME, ShardState
 from tocsin_node.core.snapshot import capture
 from tocsin_node.leader.paused_restore import pause_commands

@@ -18,7 +18,8 @@ from tocsin._platform import memory
 from tocsin_node.admission import RequestError
 from tocsin_node.core import shares
 from tocsin_node.core.model import ScopeKind
-from tocsin_node.core.rules import capacity, zones
+from tocsin_node.core.rules.definitions import zones
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.shares import size_text
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest

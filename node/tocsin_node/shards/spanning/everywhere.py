@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError
-from tocsin_node.core.rules import hosts
+from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.core.sharding import HOME
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method

@@ -23,7 +23,7 @@ from tocsin_node.core.access import (
 from tocsin_node.core.command import CopyChecked, CopyRows
 from tocsin_node.core.model import Host, Job, ScopeKind, ScopeLimits, ZoneRules
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules.limits import put_settings
+from tocsin_node.core.rules.resources.limits import put_settings
 from tocsin_node.core.rules.sharding import relay, seeds
 from tocsin_node.core.rules.sharding.shards import merge_shard
 from tocsin_node.core.sharding import Anchor, Placement, Shard

@@ -17,7 +17,7 @@ from tocsin_node.core.command import ConfirmRelayed, RelayEvents
 from tocsin_node.core.model import ALL_WATCHERS, Job
 from tocsin_node.core.relay import Relayed
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import notifications
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.store.state import State
 
 

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.command import JoinHost, SetZones
 from tocsin_node.core.model import Host, ZoneRules
-from tocsin_node.core.rules import hosts, zones
+from tocsin_node.core.rules.definitions import zones
+from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.core.store.state import State
 
 

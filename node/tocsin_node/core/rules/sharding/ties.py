@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from tocsin_node.core import command as c
 from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.core.rules.sharding import anchors, fence_ties, ownership
 from tocsin_node.core.rules.sharding.fence_ties import Tie
 from tocsin_node.core.sharding import HOME

@@ -1,0 +1,1 @@
+"""Principals, tokens, sessions and the access log."""

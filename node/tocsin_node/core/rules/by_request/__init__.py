@@ -1,0 +1,1 @@
+"""Changes that a user asks for in existing runs, such as cancelling or retrying them."""

@@ -1,0 +1,176 @@
+"""Replaces, supersedes and cancels the runs of a trigger's key.
+
+A key's newest run is "replaceable" if it was never granted and never ended. A trigger creates a run
+only if there is no such run, so a key has at most one. The run that was the newest is then marked
+as superseded. The mark is stored in that run, because a failed run can outlive its successor.
+
+A lost cluster may have used the idempotency key of any run from before a restore. Such a run
+therefore never gets a new input: a replacement cancels it, and creates another.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.command import CancelKey, TriggerJob
+from tocsin_node.core.model import (
+    Job,
+    KeyState,
+    Origin,
+    Run,
+    RunProgress,
+    RunState,
+    changed,
+    manual_run_name,
+    new_run,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.rules.resources import splitting
+from tocsin_node.core.store import used_keys
+from tocsin_node.core.store.runs import put_quietly, put_rescheduled, release_version
+from tocsin_node.core.store.state import State
+
+CANCELLED_MAX = 100  # runs that one command cancels
+_DONE, _OPEN = "cancelled", "cancelling"
+REPLACED = "replaced by a trigger after the restore"
+
+
+class Cancelled(NamedTuple):
+    """The progress of a `CancelKey` request."""
+
+    total: int  # including the runs of the request's earlier commands
+    is_done: bool
+    names: tuple[str, ...] = ()  # the runs that this command cancelled
+
+
+def newest(state: State, job: str, key: str) -> Run | None:
+    name = state.keyed.newest(job, key)
+    return state.runs[name] if name else None
+
+
+def replaceable(state: State, command: TriggerJob) -> Run | None:
+    """The run that a trigger replaces, or keeps if it has `keep_existing`."""
+    run = newest(state, command.name, command.key)
+    if run is None or run.stage.state is not RunState.PENDING or run.stage.last_token:
+        return None
+    if command.keep_existing and _predates_restore(state, run.due_time_ms):
+        return None  # It may have run already, so it cannot do this trigger's work.
+    if offboarding.is_apart(state, run):
+        return None
+    return run if run.origin.key_state is KeyState.NEWEST else None
+
+
+def takes_input(state: State, run: Run) -> bool:
+    """Whether a replaceable run may be given another input under its name."""
+    return not _predates_restore(state, run.create_time_ms)
+
+
+def _predates_restore(state: State, time_ms: int) -> bool:
+    return state.schema >= schemas.REPLACES_RESTORED_TIMERS and time_ms <= restores.time_ms(state)
+
+
+def keep(state: State, run: Run, *, is_for_now: bool) -> Run:
+    """Notes that a trigger relies on a held run, which keeps its time and input."""
+    if state.schema >= schemas.HOLDS_TIMERS and holds.is_held(state, run):
+        starts = is_for_now and run.due_time_ms <= state.time_ms
+        origin = replace(run.origin, set_index=state.index, is_for_now=starts)
+        put_rescheduled(state, run := changed(replace(run, origin=origin), revision=state.index))
+    return run
+
+
+def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
+    """Gives a replaceable run the time and input of `origin`, and the job's current definition."""
+    if state.schema >= schemas.HOLDS_TIMERS:
+        origin = replace(origin, set_index=state.index, is_for_now=not origin.is_deferred)
+    origin = replace(
+        origin,
+        create_time_ms=old.create_time_ms,
+        create_index=old.create_index,
+        digest=old.origin.digest,  # It identifies the request that the run is named after.
+    )
+    run = new_run(job, old.name, origin, RunProgress(state.index, ready_time_ms=origin.due_time_ms))
+    release_version(state, old)
+    state.deadlines.pop(old.name, None)
+    put_rescheduled(state, run)
+    return run
+
+
+def supersede(state: State, job: str, key: str) -> None:
+    """Marks a key's newest run, if it has one. The caller must then store a new run of the key."""
+    if (run := newest(state, job, key)) is not None:
+        _mark(state, run, KeyState.SUPERSEDED)
+
+
+def end_replaced(state: State, name: str) -> None:
+    """Cancels a superseded run that cannot take its successor's input. No dependant starts."""
+    runs.cancel(state, _mark(state, state.runs[name], KeyState.REPLACED), REPLACED)
+
+
+def _mark(state: State, run: Run, key_state: KeyState) -> Run:
+    run = replace(run, origin=replace(run.origin, key_state=key_state))
+    put_quietly(state, run)
+    state.keyed.put(run)
+    return run
+
+
+def cancel_key(state: State, command: CancelKey) -> Result:
+    """Cancels a key's runs, the newest first. A repeat cancels no run that was created since."""
+    request, job = command.request, command.name
+    if isinstance(refused := checks.known_request(state, request, {}, job), Rejected):
+        return refused
+    known, total = state.requests.find(request), 0
+    if known is not None:
+        _, word, count = known.subject.split()
+        total = int(count)
+        if word == _DONE:
+            return Applied(Cancelled(total, is_done=True), repeated=True)
+    elif state.job(job) is None:
+        return checks.no_job(job)
+    if known is None and state.schema >= schemas.MARKS_KEYS:
+        _mark_cancelled(state, job, command.key)
+    older = sorted(state.keyed.unfinished.get((job, command.key), ()))
+    left = [
+        run.name
+        for run in (newest(state, job, command.key), *map(state.runs.get, older))
+        if run is not None
+        and not (checks.ended(run) or run.cancel_requested)
+        and (known is None or run.create_index < known.index)
+        and not (command.keeps_earlier and offboarding.is_earlier(state, run))
+    ]
+    names = splitting.cancellable(state, left[:CANCELLED_MAX])
+    for name in names:
+        runs.cancel(state, state.runs[name], command.reason or "cancelled by request")
+    result = Cancelled(total + len(names), len(names) == len(left), names)
+    # The subject begins with the namespace, so that the record moves with it.
+    subject = f"{job} {_DONE if result.is_done else _OPEN} {result.total}"
+    if known is None:
+        checks.remember(state, request, subject)
+    else:
+        state.requests[state.requests.id_of(request)] = replace(known, subject=subject)
+    return Applied(result)
+
+
+def _mark_cancelled(state: State, job: str, key: str) -> None:
+    if (run := newest(state, job, key)) is not None:
+        _mark(state, run, KeyState.CANCELLED)
+    else:
+        used_keys.note(state, job, key)
+
+
+def cannot_restore(state: State, command: TriggerJob) -> Rejected | None:
+    """Why a timer from a backup must not be set: that could undo a later use of its key."""
+    job, name = command.name, manual_run_name(command.name, command.request.id)
+    is_stored = name in state.runs or state.keyed.newest(job, command.key)
+    is_used = is_stored or used_keys.was_used(state, job, command.key or name)
+    if is_used:
+        return Rejected(Reason.KEY_USED, f"job {job} has used or cancelled this timer")
+    if is_used is None and not command.if_unknown:
+        return Rejected(Reason.KEY_UNKNOWN, f"job {job} may have used or cancelled this timer")
+    return None

@@ -1,0 +1,62 @@
+"""Changes the due time of a triggered run that has not started, or ends a retry's backoff."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.command import RescheduleRun
+from tocsin_node.core.model import Cause, RunState, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.store.runs import put_rescheduled, put_run
+from tocsin_node.core.store.state import State
+
+
+def reschedule_run(state: State, command: RescheduleRun) -> Result:
+    """Sets a run's due time, and returns the run. Its deadlines count from the new due time."""
+    key = command.request
+    if (known := checks.known_request(state, key, state.runs, command.name)) is not None:
+        return known
+    if (refused := cannot_reschedule(state, command)) is not None:
+        return refused
+    run = state.runs[command.name]
+    due_ms = max(state.time_ms + command.delay_ms, command.at_time_ms)
+    # Change nothing if both the old and the new time have passed, so that the run keeps its place
+    # in its queue.
+    if max(due_ms, run.ready_time_ms) > state.time_ms:
+        run = changed(run, ready_time_ms=due_ms, revision=state.index)
+        if run.state is RunState.RETRY_WAIT:
+            put_run(state, run)  # Its due time and deadline stay.
+        else:
+            origin = replace(run.origin, due_time_ms=due_ms)
+            if state.schema >= schemas.HOLDS_TIMERS:
+                origin = replace(origin, set_index=state.index, is_for_now=False)
+            run = replace(run, origin=origin)
+            put_rescheduled(state, run)
+            if run.template.finish_within_ms:
+                overdue.watch(state, run)
+    checks.remember(state, key, run.name)
+    return Applied(run)
+
+
+def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
+    run = state.runs.get(command.name)
+    if run is None:
+        return checks.no_run(command.name)
+    advice = "trigger a new run"
+    if run.state is RunState.RETRY_WAIT and state.schema >= schemas.ENDS_BACKOFF:
+        if not (command.delay_ms or command.at_time_ms):
+            return None
+        advice = "to start its next attempt at once, use --now, which is a delay of 0"
+    if run.cause is not Cause.TRIGGER or run.origin.child is not None:
+        reason, problem = Reason.RUN_NOT_TRIGGERED, "was not created by a trigger"
+    elif checks.ended(run):
+        reason, problem = Reason.RUN_FINISHED, "has already ended"
+    elif run.last_token:
+        reason, problem = Reason.RUN_STARTED, "has already started"
+    else:
+        return None
+    message = f"run {run.name} {problem}, so it cannot be rescheduled; {advice}"
+    return Rejected(reason, message, {"run": run.name})

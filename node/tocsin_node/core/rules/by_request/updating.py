@@ -1,0 +1,135 @@
+"""On request, gives the runs that have never started their job's current definition.
+
+Unlike a retry, an update keeps a run's progress: its times, its met needs and its key's state.
+A request spans many entries, and stores its count under its id.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import RequestKey, UpdateRuns
+from tocsin_node.core.model import Job, JobSpec, Run, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks, lease, runs
+from tocsin_node.core.rules.by_request import params
+from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.store.runs import put_run, release_version
+from tocsin_node.core.store.state import State
+
+_DONE, _OPEN = "updated", "updating"
+_REASONS = {
+    Reason.PARTS_CHANGED: "the job's parts or hosts have changed",
+    Reason.PARAMS_CHANGED: "its input does not fit the job's parameters",
+    Reason.QUOTA_EXCEEDED: "its input would grow beyond the limit on payloads",
+}
+
+
+class Updated(NamedTuple):
+    """The progress of an `UpdateRuns` request."""
+
+    total: int = 0  # including the runs of the request's earlier commands
+    is_done: bool = False
+    refused: tuple[tuple[str, str], ...] = ()  # of this command: run names, with reasons
+    is_first_change: bool = False
+
+
+def update_runs(state: State, command: UpdateRuns) -> Result:
+    key = command.request
+    if isinstance(rejected := checks.known_request(state, key, {}, command.name), Rejected):
+        return rejected
+    if (before := progress(state, key)).is_done:
+        return Applied(before, repeated=True)
+    if (job := state.job(command.name)) is None:
+        return checks.no_job(command.name)
+    total, refused = before.total, []
+    for name in command.names:
+        run = outdated(state, name)
+        if run is None or run.job != job.name or has_started(run):
+            continue
+        if reason := refusal(state, run):
+            refused.append((name, reason))
+        else:
+            _update(state, run, job)
+            total += 1
+    # The subject begins with the namespace, so that the record moves with it.
+    subject = f"{job.name} {_DONE if command.last else _OPEN} {total}"
+    if (known := state.requests.find(key)) is None:
+        checks.remember(state, key, subject)
+    else:
+        state.requests[state.requests.id_of(key)] = replace(known, subject=subject)
+    return Applied(Updated(total, command.last, tuple(refused), before.total == 0 < total))
+
+
+def progress(state: State, key: RequestKey) -> Updated:
+    known = state.requests.find(key)
+    if known is None or known.digest != key.digest:
+        return Updated()
+    _, word, total = known.subject.split()
+    return Updated(int(total), word == _DONE)
+
+
+def outdated(state: State, name: str) -> Run | None:
+    """The run of this name, if it waits with an earlier definition of its job."""
+    if name not in state.waiting:
+        return None
+    run = state.runs[name]
+    return run if run.version != state.jobs[run.job].version else None
+
+
+def has_started(run: Run) -> bool:
+    """Whether a run was ever granted, or is a child, which shares its parent's definition."""
+    return bool(run.stage.last_token) or run.origin.child is not None
+
+
+def refusal(state: State, run: Run) -> str:
+    """Why an unstarted run cannot take its job's current definition; "" if it can."""
+    old, new = run.template, state.jobs[run.job].template
+    if reason := runs.cannot_change_definition(state, run):
+        return _REASONS[reason]
+    if name := params.dropped(run, new):
+        return f"the job no longer has its parameter {name}"
+    if _hides_change(state, run):
+        return "its trigger gave it a payload of its own, which would hide the job's new one"
+    if run.nominal_time_ms is not None and _conditions(old) != _conditions(new):
+        # The ledger and the run's progress record these conditions.
+        return "the needs or start deadline of its scheduled time have changed; use job repair"
+    if old.start_deadline_ms != new.start_deadline_ms and lease.past_deadline(
+        state, replace(run, template=new), now_ms=state.time_ms
+    ):
+        return "the job's new start deadline has already passed for it"
+    return ""
+
+
+def _hides_change(state: State, run: Run) -> bool:
+    """Whether a run's own payload holds a command or request that the job has since changed."""
+    job = state.jobs[run.job]
+    old, new = run.template.handler, job.template.handler
+    if run.payload is None or params.BUILT_IN_HANDLERS.isdisjoint((old, new)):
+        return False
+    return old != new or state.spec_of(run).payload != job.payload
+
+
+def _conditions(spec: JobSpec) -> object:
+    """The settings that decide when a scheduled run may start."""
+    return spec.start_deadline_ms, spec.needs and (
+        spec.needs,
+        spec.needs_timeout_ms,
+        spec.schedules,
+    )
+
+
+def _update(state: State, old: Run, job: Job) -> None:
+    origin = runs.current_origin(state, old)
+    run = replace(old, version=job.version, template=job.template, origin=origin)
+    release_version(state, old)
+    put_run(state, changed(run, revision=state.index))
+    within_ms = old.template.finish_within_ms
+    if within_ms != job.template.finish_within_ms:
+        # A deadline that was already reported is not set again, and a rerun gets none.
+        is_watched = state.deadlines.pop(run.name, None) is not None
+        is_new = not (within_ms or run.is_rerun or run.hand_retry_count)
+        if job.template.finish_within_ms and (is_watched or is_new):
+            overdue.watch(state, run)

@@ -1,0 +1,1 @@
+"""Jobs, calendars and time zones: creating, editing and deleting them."""

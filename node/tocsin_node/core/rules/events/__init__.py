@@ -1,0 +1,1 @@
+"""Alerts, deadlines and incidents, and their delivery to subscriptions."""

@@ -1,0 +1,428 @@
+"""Turns events of jobs into runs of the subscriptions that watch them.
+
+A subscription is a job, and its runs are leased and retried like any others. Each such run is
+created in the log entry that causes its event, so a leader change can neither lose nor repeat it.
+Subscriptions raise no events themselves, so a failed notification cannot cause another. Events
+beyond a subscription's limit of waiting runs are dropped and counted. Events are held back
+(withheld.py) while their subscription is paused, or their job was paused with `--silent`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas, shares
+from tocsin_node.core.cluster_records import Alarm
+from tocsin_node.core.command import ReportAlarms
+from tocsin_node.core.model import (
+    ALARM_WATCHERS,
+    ALL_WATCHERS,
+    DEFAULT_EVENTS,
+    OPT_IN_EVENTS,
+    AttemptOutcome,
+    Cause,
+    Dropped,
+    Event,
+    EventKind,
+    Job,
+    JobSpec,
+    Notify,
+    Origin,
+    Run,
+    RunState,
+    namespace_of,
+    new_run,
+)
+from tocsin_node.core.relay import Relayed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.auth import all_namespaces, offboarding
+from tocsin_node.core.rules.events import failed_times, summaries, withheld
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.rules.pipelines import needs
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.jobs import watched_by
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+# The most subscriptions that may watch one job or namespace. This bounds the runs that one event
+# creates.
+SUBSCRIPTIONS_MAX = 100
+WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no further runs
+OUTBOX_MAX = 10_000  # the most events that a shard queues for sending to the home shard
+RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
+ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
+_FIRST_LINE_CHARS_MAX = 128  # how much of its first line a shortened message keeps
+
+_CUT = "[...] "
+_URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
+_OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
+_OF_DELAYS = frozenset({EventKind.ALERT_RAISED, EventKind.OVERDUE})
+_LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
+
+
+def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
+    """Rejects a subscription beyond `SUBSCRIPTIONS_MAX`, or any `after` on a subscription."""
+    for after in spec.after:
+        upstream = state.job(after.job)
+        if upstream is not None and upstream.template.notify is not None:
+            return _chained(after.job)
+    if (refused := all_namespaces.job_refusal(state, name, spec)) is not None:
+        return refused
+    if spec.notify is None:
+        return None
+    if state.dependants.get(name):
+        return _chained(name)
+    for watched in watched_by(name, spec.notify):
+        others = state.subscriptions.get(watched, {})
+        if name not in others and not capacity.admits(state, SUBSCRIPTIONS_MAX, others, name):
+            return Rejected(
+                Reason.QUOTA_EXCEEDED,
+                f"{watched or 'the cluster'} has reached its limit of {SUBSCRIPTIONS_MAX} "
+                "subscriptions",
+            )
+    return None
+
+
+def _chained(name: str) -> Rejected:
+    message = f"{name} is a subscription, and no job may run after one"
+    return Rejected(Reason.DEPENDENCY_CYCLE, message, {"job": name, "through": name})
+
+
+def attempt_ended(state: State, run: Run) -> None:
+    """Raises `attempt_failed` if the run's attempt failed in this log entry and will be retried."""
+    if run.state is not RunState.RETRY_WAIT or not run.attempts or run.origin.child is not None:
+        return
+    last = run.attempts[-1]
+    if last.end_index == state.index and last.outcome in _LOST and last.number == run.attempt_count:
+        _tell(state, EventKind.ATTEMPT_FAILED, run)
+
+
+def run_ended(state: State, run: Run, streak: int) -> None:
+    """Raises `dead_letter` or `recovered` for a run that has ended.
+
+    Args:
+        streak: the job's failed runs in a row, up to this run. After a success, the number of
+            failures that preceded it.
+    """
+    if run.state is RunState.FAILED:
+        if _watched(state, run.job) is not None:
+            state.failing.setdefault(run.job, state.index)
+            _tell(state, EventKind.DEAD_LETTER, run, streak)
+    elif run.state is RunState.SUCCEEDED and state.failing.pop(run.job, None) is not None:
+        _tell(state, EventKind.RECOVERED, run, streak)
+        state.reported.pop(run.job, None)
+
+
+def alert_raised(state: State, job: Job) -> None:
+    event = Event(EventKind.ALERT_RAISED, job.name, job.uid, "", state.index, state.time_ms)
+    tell(state, event)
+
+
+def alert_cleared(state: State, run: Run) -> None:
+    """Raises `alert_cleared` for the successful run that ended an alert."""
+    _tell(state, EventKind.ALERT_CLEARED, run)
+
+
+def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -> Event:
+    """An event about a job, with `message` in place of the error of an attempt."""
+    event = Event(kind, job.name, job.uid, run, state.index, state.time_ms, error_message=message)
+    return _about(state, event, state.runs.get(run))
+
+
+def receives(notify: Notify, kind: EventKind) -> bool:
+    return kind in notify.events or (kind in OPT_IN_EVENTS and notify.events == DEFAULT_EVENTS)
+
+
+def report_alarms(state: State, command: ReportAlarms) -> Result:
+    """Raises an event when the number of alarms of one kind grows, or drops to zero."""
+    watchers = state.subscriptions.get(ALARM_WATCHERS)
+    before = state.alarms.get(command.kind, Alarm(command.kind, 0, ""))
+    if not watchers or command.count == before.count:
+        return Applied(repeated=True)
+    if command.count:
+        state.alarms[command.kind] = Alarm(command.kind, command.count, command.text)
+        kind, text = EventKind.ALARM_RAISED, command.text
+    else:
+        del state.alarms[command.kind]
+        kind, text = EventKind.ALARM_CLEARED, before.text
+    if not 0 < command.count < before.count:
+        at = state.index, state.time_ms
+        event = Event(kind, "", 0, "", *at, error_kind=command.kind, error_message=text)
+        _tell_each(state, watchers, event, is_silent=False, is_repeat=before.count > 0)
+    return Applied()
+
+
+def offer(state: State, subscription: Job, event: Event) -> bool:
+    """Delivers an event if the subscription can take it now, and returns whether it did.
+
+    An undelivered event is not counted as dropped, because the leader will report it again.
+    """
+    notify = subscription.template.notify
+    assert notify is not None, f"{subscription.name} is no subscription"
+    return can_take(state, subscription, event) and _deliver(state, subscription, notify, event)
+
+
+def can_take(state: State, subscription: Job, event: Event) -> bool:
+    name = subscription.name
+    return not subscription.paused and _is_here(state, name) and _has_room(state, name, event)
+
+
+def _has_room(state: State, name: str, event: Event) -> bool:
+    """Whether a subscription may get one more run.
+
+    From schema 6, the limit on pending runs does not apply to its first `RESERVED` unfinished runs,
+    nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` always applies.
+    """
+    if name in state.relay.copies:
+        return len(state.relay.outbox) < OUTBOX_MAX
+    own = state.run_indexes.get(name)
+    unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
+    if unfinished >= WAITING_MAX:
+        return False
+    if state.schema >= schemas.RESERVED_NOTIFICATIONS and (
+        unfinished < RESERVED or event.kind in _URGENT
+    ):
+        return True
+    return capacity.room(state, shares.PENDING_RUNS, namespace_of(name)) > 0
+
+
+def _watched(state: State, name: str) -> Job | None:
+    """The named job; None if it raises no events because it is deleted or is a subscription."""
+    job = state.job(name)
+    return None if job is None or job.template.notify is not None else job
+
+
+def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
+    last = run.attempts[-1] if run.attempts else None
+    failed = last is not None and last.outcome is not AttemptOutcome.SUCCEEDED
+    event = Event(
+        kind,
+        run.job,
+        run.uid,
+        run.name,
+        state.index,
+        state.time_ms,
+        run.attempt_count,
+        run.max_attempts,
+        last.token if last is not None else 0,
+        (last.error_kind or str(last.outcome)) if last is not None and failed else "",
+        _event_error(state, last.error_message) if last is not None and failed else "",
+        streak,
+    )
+    if (
+        run.stage.family
+        and state.schema >= schemas.PARENT_DETAILS
+        and (child := children.last_attempted(state, run))
+    ):
+        event = _with_attempt_of(event, child)
+    if run.stage.family is not None and (error := children.error_of(run))[0]:
+        event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
+    if run.template.needs and (cause := needs.unmet_cause(run)):
+        event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
+    if kind is EventKind.RECOVERED:
+        event = failed_times.added_to(state, event)
+    elif (
+        kind is EventKind.DEAD_LETTER
+        and (family := run.stage.family)
+        and state.schema >= schemas.PARENT_DETAILS
+    ):
+        event = replace(event, failed_parts=family.failed_names, failed_part_count=family.failed)
+    tell(state, _about(state, event, run))
+
+
+def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> Event:
+    """Returns a failed parent's event with the error and attempt of its first failed child.
+
+    The error message is `summary`, followed by as much of the end of the child's error as fits. If
+    no such child is stored, the message is `summary` alone.
+    """
+    if (failure := children.first_failure(state, parent)) is None:
+        return replace(event, error_message=summary)
+    child, last = failure
+    head = f"{summary}\n{child.part_name}: "
+    room, text = ERROR_CHARS_MAX - len(head), last.error_message
+    if len(text) > room:
+        text = _CUT + text[len(text) - room + len(_CUT) :]
+    return replace(_with_attempt_of(event, child), error_message=head + text if text else summary)
+
+
+def _with_attempt_of(event: Event, child: Run) -> Event:
+    """Returns a parent run's event with the attempt number and token of `child`.
+
+    A parent has no attempts of its own, so its events describe a child's last attempt.
+    """
+    token = child.attempts[-1].token
+    return replace(event, attempt=child.attempt_count, max_attempts=child.max_attempts, token=token)
+
+
+def _about(state: State, event: Event, run: Run | None) -> Event:
+    """Adds to an event the nominal times that its run covers, and the run that it ran after."""
+    if run is None or state.schema < schemas.EVENT_DETAILS:
+        return event
+    return replace(event, period=run.origin.period, upstream=run.upstream)
+
+
+def _event_error(state: State, message: str) -> str:
+    """Shortens a long error message to its first line and last lines, for storing in an event.
+
+    The API formats the message for display later. The state machine must not format it, because
+    formatting depends on Python's Unicode tables, which can differ between replicas.
+    """
+    if state.schema < schemas.EVENT_DETAILS or len(message) <= ERROR_CHARS_MAX:
+        return message[:ERROR_CHARS_MAX]
+    head = message[:_FIRST_LINE_CHARS_MAX].partition("\n")[0] + "\n[...]\n"
+    tail = message[len(head) - ERROR_CHARS_MAX :]
+    whole_lines = tail.partition("\n")[2]
+    return head + (whole_lines if 2 * len(whole_lines) >= len(tail) else tail)
+
+
+def watchers(state: State, job: str) -> list[str]:
+    """The subscriptions that watch a job: by name, by its namespace, or with all namespaces."""
+    return [name for key in watch_keys(job) for name in state.subscriptions.get(key, ())]
+
+
+def watch_keys(job: str) -> tuple[str, ...]:
+    return job, namespace_of(job), ALL_WATCHERS
+
+
+def tell(state: State, event: Event) -> None:
+    """Sends an event about a job to each subscription that wants it, now or after a pause."""
+    if (job := _watched(state, event.job)) is None or not (names := watchers(state, job.name)):
+        return
+    silences = silence.excuses_delay if event.kind in _OF_DELAYS else silence.covers
+    is_repeat = event.kind is EventKind.DEAD_LETTER and state.failing.get(job.name, 0) < state.index
+    _tell_each(
+        state, names, event, is_silent=silences(state, job, state.time_ms), is_repeat=is_repeat
+    )
+
+
+def _tell_each(
+    state: State, names: Iterable[str], event: Event, *, is_silent: bool, is_repeat: bool
+) -> None:
+    """Sends an event to each named subscription that wants it, or holds it back for later.
+
+    Args:
+        is_silent: whether a silent pause applies to the event.
+        is_repeat: whether an earlier event reported the same problem.
+    """
+    backlog, kinds = withheld.Backlog(state, event.job), withheld.related(event.kind)
+    for name in sorted(names):
+        job = state.subscription(name)
+        notify = _notify(job)
+        if not (any(receives(notify, kind) for kind in kinds) and _is_here(state, name)):
+            continue
+        is_news, has_heard = True, is_repeat
+        if notify.after_failures and event.kind in _OF_STREAKS:
+            is_news = _streak_is_news(state, job, notify, event)
+            # With `after_failures: N`, a subscription gets one `dead_letter` per series of
+            # failures, so that event is never a repeat. A subscription that did not ask for
+            # `dead_letter` counts as already notified once there are more than N failures.
+            has_heard = event.kind not in notify.events and event.streak > notify.after_failures
+        if backlog.passes(job, event, is_silent=is_silent, is_news=is_news, has_heard=has_heard):
+            send(state, job, event)
+    backlog.store()
+
+
+def send(state: State, subscription: Job, event: Event) -> None:
+    """Delivers an event now, without checking for pauses, if the subscription wants its kind."""
+    notify = _notify(subscription)
+    if not notify.all_namespaces and _is_earlier(state, event):
+        return
+    if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
+        return
+    # A `dead_letter` lists failed times only if its series of failures has already ended.
+    if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not event.failed_times_ms:
+        known = {_identity(state.subscription(name)) for name in watchers(state, event.job)}
+        reported = filter(known.__contains__, state.reported.get(event.job, ()))
+        state.reported[event.job] = (*reported, _identity(subscription))
+
+
+def _is_earlier(state: State, event: Event) -> bool:
+    """Whether an event is an earlier team's: about its run, or held back since its time."""
+    if (run := state.runs.get(event.run)) is not None:
+        return offboarding.is_apart(state, run)
+    return offboarding.separates(state) and state.access.is_earlier(event.job, event.time_ms)
+
+
+def _notify(subscription: Job) -> Notify:
+    assert subscription.template.notify is not None, f"{subscription.name} is no subscription"
+    return subscription.template.notify
+
+
+def _is_here(state: State, name: str) -> bool:
+    """Whether this shard may deliver events to a subscription.
+
+    It may if it owns the subscription's namespace, or forwards the subscription's events to the
+    home shard. During a move, a shard can store a subscription whose namespace it does not own.
+    """
+    if name in state.relay.copies:
+        return True
+    return not state.sharding.ownership or state.sharding.owns(namespace_of(name))
+
+
+def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:
+    """Whether a subscription with `after_failures: N` gets this `dead_letter` or `recovered` event.
+
+    It gets one `dead_letter` per series of failures, normally for the Nth. If it missed that one,
+    for example while paused, it gets the next. It gets `recovered` if it got the `dead_letter`, or
+    if it does not subscribe to `dead_letter` and there were at least N failures.
+    """
+    reported = _identity(job) in state.reported.get(event.job, ())
+    long_enough = event.streak >= notify.after_failures
+    if event.kind is EventKind.DEAD_LETTER:
+        return long_enough and not reported
+    return reported or (long_enough and EventKind.DEAD_LETTER not in notify.events)
+
+
+def _identity(job: Job) -> str:
+    return f"{job.name}#{job.uid}"
+
+
+def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
+    """Puts an event into a run of a subscription. False if it was dropped."""
+    name = job.name
+    if name in state.relay.copies:
+        return _queue_for_home(state, job, event)
+    if notify.summary_ms and summaries.join(state, job, event):
+        return True
+    if not _has_room(state, name, event):
+        count_dropped(state, name, 1)
+        return False
+    state.entry_events += 1
+    due_ms = summaries.due_ms(state, job, notify.summary_ms) if notify.summary_ms else state.time_ms
+    origin = Origin(
+        Cause.EVENT,
+        nominal_time_ms=None,
+        due_time_ms=due_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        event=event,
+    )
+    run_name = f"{name}/event-{state.index}-{state.entry_events}"
+    put_run(state, new_run(job, run_name, origin))
+    return True
+
+
+def deliver_relayed(state: State, job: Job, event: Event) -> None:
+    """Delivers an event that another shard forwarded for a subscription to all namespaces."""
+    assert job.template.notify is not None, f"{job.name} is not a subscription"
+    _deliver(state, job, job.template.notify, event)
+
+
+def count_dropped(state: State, name: str, count: int) -> None:
+    before = state.dropped_events.get(name)
+    total = count if before is None else before.count + count
+    state.put_dropped(Dropped(name, total, state.time_ms, state.index))
+
+
+def _queue_for_home(state: State, copy: Job, event: Event) -> bool:
+    relay = state.relay
+    if not _has_room(state, copy.name, event):
+        relay.dropped[copy.name] = relay.dropped.get(copy.name, 0) + 1
+        return False
+    state.entry_events += 1
+    relay.outbox.append(Relayed((state.index, state.entry_events), copy.name, copy.uid, event))
+    return True

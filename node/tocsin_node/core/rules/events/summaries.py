@@ -1,0 +1,78 @@
+"""Batches the events of a subscription with `summary_ms`, so that one run delivers many.
+
+Such a run is a "summary". An event is added to the subscription's newest run if that run has never
+been granted. Otherwise the event gets a new run, due `summary_ms` after the newest. A summary is an
+ordinary replicated run, so all its events are sent again if its worker dies.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Event, EventKind, Job, Run, RunState, changed
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+EVENTS_MAX = 100  # the most events that one summary holds
+# Once a subscription has more than `FULL_SUMMARIES_MAX` unfinished runs, one run holds at most
+# `EVENTS_MAX_BEHIND` events. That bounds the memory used while its notifications cannot be
+# delivered.
+FULL_SUMMARIES_MAX = 100
+EVENTS_MAX_BEHIND = 10
+ERROR_CHARS_MAX = 200  # the longest error message kept for each event in a summary
+# How many of a subscription's newest runs `_newest` searches for a run that has an event. A run
+# that a user triggered to test the subscription has no event.
+_SEARCHED_MAX = 10
+
+
+def join(state: State, subscription: Job, event: Event) -> bool:
+    """Adds an event to the subscription's newest run, and returns whether that was possible.
+
+    The run must have room, use the subscription's current definition, and never have been granted.
+    """
+    run = _newest(state, subscription)
+    if run is None or run.event is None or run.version != subscription.version:
+        return False
+    if run.state is not RunState.PENDING or run.last_token or offboarding.is_apart(state, run):
+        return False
+    if restores.separates(state, run.create_time_ms, state.time_ms):
+        return False
+    own = state.run_indexes[subscription.name]
+    behind = len(own.pending) + len(own.active) > FULL_SUMMARIES_MAX
+    events = run.event.events or (_brief(run.event),)
+    if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
+        return False
+    # Put this run's own name in the summary event. A worker too old to understand summaries then
+    # still sends a message that names the run, where the user can find the events.
+    summary = Event(EventKind.SUMMARY, run.job, run.uid, run.name, event.index, event.time_ms)
+    origin = replace(run.origin, event=replace(summary, events=(*events, _brief(event))))
+    put_run(state, changed(replace(run, origin=origin), revision=state.index))
+    return True
+
+
+def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
+    """When a new run of the subscription is due."""
+    run = _newest(state, subscription)
+    if run is None:
+        # If the previous run was evicted, count from its end, because its due time is unknown.
+        ends = (last.end_time_ms for last in state.last_runs.get(subscription.name, ()))
+        return max(state.time_ms, max(ends, default=-interval_ms) + interval_ms)
+    # If the subscription's newest run could not take the event but is not due yet, make the new run
+    # due at the same time, or one interval from now if that is sooner.
+    if run.due_time_ms > state.time_ms:
+        return min(run.due_time_ms, state.time_ms + interval_ms)
+    return max(state.time_ms, run.due_time_ms + interval_ms)
+
+
+def _newest(state: State, subscription: Job) -> Run | None:
+    own = state.run_indexes.get(subscription.name)
+    names = () if own is None else islice(reversed(own.runs), _SEARCHED_MAX)
+    return next((run for run in map(state.runs.__getitem__, names) if run.event), None)
+
+
+def _brief(event: Event) -> Event:
+    return replace(event, error_message=event.error_message.rstrip("\r\n ")[-ERROR_CHARS_MAX:])

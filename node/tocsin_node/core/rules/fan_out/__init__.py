@@ -1,0 +1,1 @@
+"""Parent runs, their children, and the roster of hosts."""

@@ -1,0 +1,349 @@
+"""Decides when a child run may be granted, and how its end changes its parent run.
+
+A parent never has a lease. Its state is LEASED from its start until every child has a result, so it
+counts as its job's active run. Children are kept in a separate `RunIndex`, so the rules for a job's
+occurrences, results and history do not apply to them.
+
+With `each_host`, a waiting child can be coalesced into a later run's child on the same host. That
+host is then "covered": the earlier parent waits for the later child, and uses its result.
+
+A "partial run" has children only for the parts or hosts that its trigger chose (`Origin.only`). It
+does not start the jobs that run `after` its job, and its success does not count as a success of its
+job.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    Attempt,
+    Family,
+    JobSpec,
+    Overlap,
+    Run,
+    RunState,
+    changed,
+)
+from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules.fan_out import hosts
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.store.state import State
+
+# Error kinds. The `reason` of a run that fails in one of these ways starts with the kind.
+CHILDREN_FAILED = "children-failed"
+NO_HOSTS = "no-hosts"
+HOST_ABSENT = "host-absent"
+REASON_CHARS_MAX = 300
+FAILED_NAMES_MAX = 10
+NAMES_CHARS_MAX = 200  # the longest list of failed children's names in a parent's `reason`
+STOPPED = "its parent stopped after a failure (stop_on_failure)"
+# An `each_host` parent whose child was coalesced into a later run's child waits for that child's
+# result. Once a job has more parents in progress than this, a parent stops waiting, and counts
+# those hosts as cancelled.
+COVERED_MAX = 500
+
+_SUCCEEDED, _LEASED = RunState.SUCCEEDED, RunState.LEASED
+
+
+def grant_refusal(state: State, run: Run) -> Rejected | None:
+    """Why a run of a job with `parts` or `each_host` cannot be granted, or None.
+
+    These checks are in addition to those that apply to every run.
+    """
+    child = run.origin.child
+    if child is None:
+        return Rejected(Reason.NOT_READY, f"run {run.name} is a parent; only its children run")
+    if state.runs[child.parent].stage.cancel_requested:
+        return Rejected(Reason.NOT_READY, f"the parent of run {run.name} is being cancelled")
+    if is_stopped(state.runs[child.parent]):
+        return Rejected(Reason.NOT_READY, f"the parent of run {run.name} has stopped")
+    # All grants in one log entry get the same fencing token. Two attempts of one run, or two
+    # children that may not overlap on a host, need different tokens, and so different entries.
+    if run.stage.last_token == state.index or (
+        child.host and any(other.last_token == state.index for other in _rivals(state, run))
+    ):
+        return Rejected(Reason.BLOCKED, f"run {run.name} would share its token")
+    return None
+
+
+def is_stopped(parent: Run) -> bool:
+    """Whether so many children have failed that `stop_on_failure` lets no attempt start."""
+    fan_out, family = parent.template.fan_out, parent.stage.family
+    if fan_out is None or family is None:
+        return False
+    return fan_out.stop_on_failure and family.failed > fan_out.tolerate
+
+
+def excluded_by(state: State, run: Run) -> str | None:
+    """Returns the name of the run that a child must wait for; None if there is none.
+
+    That is a triggered run that started ahead of the child's parent while the job was paused (see
+    holds.py), or another child on the same host.
+    """
+    if (name := passed_by(state, run)) is not None:
+        return name
+    for other in _rivals(state, run):
+        if other.state is _LEASED:
+            return other.name
+        if other.state is RunState.RETRY_WAIT and run.state is RunState.PENDING:
+            is_set_aside = holds.is_held_back(state, other) or passed_by(state, other)
+            if state.schema < schemas.PASSES_HELD_PARENTS or not is_set_aside:
+                return other.name
+    return None
+
+
+def passed_by(state: State, run: Run) -> str | None:
+    """Returns the name of the run that overtook this child's parent and must end first, if any.
+
+    A run that is triggered while its job is paused can start ahead of a parent; see holds.py.
+    """
+    assert run.origin.child is not None, f"{run.name} is no child"
+    parent = state.runs[run.origin.child.parent]
+    return holds.passed_by(state, parent) if holds.is_passed(parent) else None
+
+
+def _rivals(state: State, run: Run) -> list[Run]:
+    """The job's other unfinished children on a child's host that may not overlap with it."""
+    child = run.origin.child
+    if child is None or not child.host:
+        return []
+    overlaps = run.template.overlap is Overlap.ALLOW
+    others = map(state.runs.__getitem__, sorted(state.families.lanes[run.job, child.host]))
+    return [
+        other
+        for other in others
+        if other.name != run.name and not (overlaps and other.template.overlap is Overlap.ALLOW)
+    ]
+
+
+def same_split(one: JobSpec, other: JobSpec) -> bool:
+    """Whether two job definitions have the same `parts`, or both use `each_host`."""
+    if one.fan_out is None or other.fan_out is None:
+        return False
+    return (one.fan_out.count, one.fan_out.names) == (other.fan_out.count, other.fan_out.names)
+
+
+def may_take(state: State, run: Run, spec: JobSpec) -> bool:
+    """Whether a child, or a parent that has children, can switch to another definition."""
+    if not same_split(run.template, spec):
+        return False
+    if state.schema < schemas.ROSTER_CHANGES or not spec.is_each_host:
+        return True
+    return hosts.still_selected(state, _remaining_hosts(run), run.template, spec)
+
+
+def _remaining_hosts(run: Run) -> Iterator[str]:
+    if run.origin.child is not None:
+        yield run.origin.child.host
+    elif (family := run.stage.family) is not None:
+        yield from (name for at, name in enumerate(family.hosts) if not is_done(family, at))
+    else:
+        yield from run.origin.only
+
+
+def size(family: Family) -> int:
+    """How many children a parent has."""
+    return family.count - family.omitted
+
+
+def is_done(family: Family, index: int) -> bool:
+    return _has_bit(family.done, index)
+
+
+def _has_bit(bits: bytes, index: int) -> bool:
+    return bool(bits and bits[index >> 3] & (1 << (index & 7)))
+
+
+def _with_bit(bits: bytes, index: int, *, is_set: bool = True) -> bytes:
+    copy, bit = bytearray(bits), 1 << (index & 7)
+    copy[index >> 3] = copy[index >> 3] | bit if is_set else copy[index >> 3] & ~bit
+    return bytes(copy)
+
+
+def covered_count(family: Family) -> int:
+    return int.from_bytes(family.covered).bit_count()
+
+
+def with_covered(family: Family, index: int) -> Family:
+    """Records that the host at `index` will get its result from a later run's child."""
+    return replace(family, covered=_with_bit(family.covered or bytes(len(family.done)), index))
+
+
+def _without_covered(family: Family) -> Family:
+    """Returns `family` with each host that awaits a later run's child counted as cancelled."""
+    count = covered_count(family)
+    problem = family.problem or ("coalesced into a later run" if count else "")
+    return replace(family, covered=b"", cancelled=family.cancelled + count, problem=problem)
+
+
+def counted(state: State, run: Run) -> Iterator[Run]:
+    """Yields the parents whose counts change because a child has ended, with their new counts.
+
+    First come any earlier parents whose child on the same host was coalesced into this child. Last
+    comes the child's own parent. The caller must store each parent before it asks for the next.
+    """
+    child = run.origin.child
+    assert child is not None, f"{run.name} is no child"
+    parent = state.runs[child.parent]
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has a child but has not started"
+    family, index = replace(family, unfinished=family.unfinished - 1), run.part_index
+    if child.host:
+        state.families.put_child(run)
+    if not _has_bit(family.covered, index):
+        if child.on_schedule and run.covers_count > 1 and state.schema >= schemas.COVERING_CHILDREN:
+            yield from _covered_parents(state, run, child.host)
+        family = _with_result(family, index, run.state, f"{run.part_name}: {run.reason}")
+        if run.state is RunState.FAILED and state.schema >= schemas.PARENT_DETAILS:
+            names = (*family.failed_names, run.part_name)[:FAILED_NAMES_MAX]
+            family = replace(family, failed_names=names)
+    if family.covered and state.run_indexes[run.job].held > COVERED_MAX and not family.unfinished:
+        family = _without_covered(family)
+    yield with_family(state, parent, family)
+
+
+def _covered_parents(state: State, run: Run, host: str) -> Iterator[Run]:
+    """Yields the earlier parents that waited for this child on `host`, with its result counted.
+
+    If the child failed, those parents count the host as cancelled, so that only the child's own
+    parent reports the failure.
+    """
+    end = _SUCCEEDED if run.state is _SUCCEEDED else RunState.CANCELLED
+    how = "failed" if run.state is RunState.FAILED else "was cancelled"
+    times = range(run.covers_from_ms or 0, run.nominal_time_ms or 0)
+    for name in sorted(state.run_indexes[run.job].active):
+        parent = state.runs[name]
+        family = parent.stage.family
+        if family is None or not family.covered or (parent.nominal_time_ms or 0) not in times:
+            continue
+        index = bisect_left(family.hosts, host)
+        if family.hosts[index : index + 1] == (host,) and _has_bit(family.covered, index):
+            family = replace(family, covered=_with_bit(family.covered, index, is_set=False))
+            problem = f"{host}: covered by {run.name}, which {how}"
+            yield with_family(state, parent, _with_result(family, index, end, problem))
+
+
+def _with_result(family: Family, index: int, end: RunState, problem: str) -> Family:
+    if end is _SUCCEEDED:
+        return replace(family, succeeded=family.succeeded + 1, done=_with_bit(family.done, index))
+    failed = end is RunState.FAILED
+    is_first = not (family.failed if failed else family.problem)
+    return replace(
+        family,
+        failed=family.failed + failed,
+        cancelled=family.cancelled + (not failed),
+        problem=problem[:REASON_CHARS_MAX] if is_first else family.problem,
+    )
+
+
+def with_family(state: State, parent: Run, family: Family) -> Run:
+    """Returns a started parent with the counts in `family`, and ends it if its result is known.
+
+    The result is known once no child is unfinished or still to be created. If some of its children
+    were coalesced into a later run's children, the parent waits for those too, unless it is being
+    cancelled or has enough successes without them.
+    """
+    stage = replace(parent.stage, family=family, revision=state.index)
+    if family.unfinished or not (stage.cancel_requested or family.created == family.count):
+        return replace(parent, stage=stage)
+    covered, family = covered_count(family), _without_covered(family)
+    end, reason = _outcome(state, parent, family)
+    if covered and end is not _SUCCEEDED and not stage.cancel_requested:
+        return replace(parent, stage=stage)
+    return changed(
+        parent,
+        state=end,
+        reason=reason,
+        family=family,
+        revision=state.index,
+        end_time_ms=state.time_ms,
+        end_index=state.index,
+    )
+
+
+def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
+    assert parent.template.fan_out is not None, f"{parent.name} is no parent"
+    count, partial = size(family), "partial run: " if parent.origin.only else ""
+    if count and family.succeeded == count:
+        return _SUCCEEDED, partial and partial + summary(family)
+    if parent.cancel_requested:
+        return RunState.CANCELLED, parent.reason
+    if not (ended := family.succeeded + family.failed + family.cancelled):
+        return RunState.FAILED, f"{NO_HOSTS}: no host of queue {parent.template.queue} matches"
+    text = partial + summary(family)
+    if ended < count and state.schema >= schemas.ROSTER_CHANGES:
+        text += f", {count - ended} left the roster"
+    if family.cancelled and is_stopped(parent):
+        text += "; stopped early (stop_on_failure)"
+    tolerated = parent.template.fan_out.tolerate if family.succeeded else 0
+    if family.failed > tolerated:
+        return RunState.FAILED, f"{CHILDREN_FAILED}: {text}; first: {family.problem}"
+    end = RunState.CANCELLED if family.failed + family.cancelled > tolerated else _SUCCEEDED
+    return end, text + (f"; first: {family.problem}" if family.problem else "")
+
+
+def summary(family: Family) -> str:
+    """Describes the children's results, as in `13 of 16 parts succeeded, 1 failed`."""
+    text = f"{family.succeeded} of {size(family)} {'hosts' if family.hosts else 'parts'} succeeded"
+    counts = (
+        (family.failed, "failed" + _failed_names(family)),
+        (family.cancelled, "cancelled"),
+        (covered_count(family), "covered by a later run that has not ended"),
+    )
+    return ", ".join([text, *(f"{count} {word}" for count, word in counts if count)])
+
+
+def _failed_names(family: Family) -> str:
+    """Lists the failed children, as in ` (a, b and 3 more)`.
+
+    Returns "" if only one child failed, because `family.problem` already names that child.
+    """
+    names = list(family.failed_names)
+    if family.failed < 2 or not names:
+        return ""
+    while len(names) > 1 and len(", ".join(names)) > NAMES_CHARS_MAX:
+        names.pop()
+    more = family.failed - len(names)
+    return f" ({', '.join(names)}{f' and {more} more' if more else ''})"
+
+
+def for_retry(family: Family | None) -> Family | None:
+    """Resets a parent's `Family` for a retry, keeping its size, hosts and successes."""
+    if family is None or not family.count:
+        return None
+    return Family(
+        family.count, family.done, family.hosts, succeeded=family.succeeded, omitted=family.omitted
+    )
+
+
+def error_of(run: Run) -> tuple[str, str]:
+    """The error kind and message if a parent's children failed or it had no hosts; else empty."""
+    kind, _, message = run.reason.partition(": ")
+    is_own = run.stage.family is not None and kind in (CHILDREN_FAILED, NO_HOSTS)
+    return (kind, message) if is_own and run.state is RunState.FAILED else ("", "")
+
+
+def last_attempted(state: State, parent: Run) -> Run | None:
+    """Returns the child of `parent` whose attempt ended last. Evicted children are ignored."""
+    stored = map(state.runs.__getitem__, state.families.children.get(parent.name, ()))
+    attempted = (child for child in stored if child.attempts)
+    return max(attempted, key=lambda run: (run.attempts[-1].end_index, run.name), default=None)
+
+
+def first_failure(state: State, parent: Run) -> tuple[Run, Attempt] | None:
+    """Returns the first stored child that ended with a failed attempt, and that attempt.
+
+    The error is read from the child rather than copied to the parent, because a copy in the parent
+    would not count toward the cluster's limit on stored outputs.
+    """
+    for name in parent.stage.family.failed_names if parent.stage.family else ():
+        child = state.runs.get(parent.name + CHILD_MARK + name)
+        if child is not None and child.attempts and child.attempts[-1].end_index == child.end_index:
+            return child, child.attempts[-1]
+    return None

@@ -1,0 +1,1 @@
+"""Holds, silent pauses and automatic pauses."""

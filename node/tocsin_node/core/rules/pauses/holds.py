@@ -1,0 +1,296 @@
+"""Holds: pauses that also keep a job's waiting runs from starting.
+
+A trigger for now during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
+"active" runs are those that are leased or waiting for a retry.
+
+`state.pauses` has a record for each paused job, except for a plain pause from before schema 8.
+Callers first test whether it is empty, so a cluster without pauses does no extra work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.command import Decision
+from tocsin_node.core.job_traits import same_execution
+from tocsin_node.core.model import (
+    Cause,
+    Job,
+    Origin,
+    Overlap,
+    Pause,
+    PauseCause,
+    Period,
+    Run,
+    RunState,
+    changed,
+    utc_text,
+)
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.recovery import restores
+from tocsin_node.core.store import after_results
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+# Once a job whose pause holds its runs has this many waiting runs, its `after` setting creates no
+# more. Each further run is merged into the newest waiting one; see `cover`.
+HELD_MAX = 100
+
+
+def pause_of(state: State, job: str) -> Pause:
+    return state.pauses.get(job) or Pause(job)
+
+
+def is_holding(state: State, job: str) -> bool:
+    pause = state.pauses.get(job)
+    return pause is not None and pause.hold_index > 0
+
+
+def is_held(state: State, run: Run) -> bool:
+    """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
+
+    A run that was triggered for now during the hold is exempt. A timer is not.
+    """
+    pause = state.pauses.get(run.job)
+    if pause is None or not pause.hold_index:
+        return False
+    origin = _origin(state, run)
+    if origin.cause is not Cause.TRIGGER or not _is_set_during(origin, pause):
+        return True
+    is_for_now = origin.is_for_now if origin.set_index else not origin.is_deferred
+    return not is_for_now and state.schema >= schemas.HOLDS_TIMERS
+
+
+def outlasts_skip(state: State, run: Run, now_ms: int) -> bool:
+    """Whether `resume --skip` releases a waiting run of a held job instead of cancelling it."""
+    origin = _origin(state, run)
+    return origin.cause is Cause.TRIGGER and (
+        (origin.is_deferred and origin.due_time_ms > now_ms)
+        or origin.is_restored
+        or _is_set_during(origin, pause_of(state, run.job))
+    )
+
+
+def _origin(state: State, run: Run) -> Origin:
+    return run.origin if run.origin.child is None else state.runs[run.origin.child.parent].origin
+
+
+def _is_set_during(origin: Origin, pause: Pause) -> bool:
+    return (origin.set_index or origin.create_index) >= pause.hold_index
+
+
+def held_runs(state: State, job: str, most: int = 2_000) -> Iterator[Run]:
+    """Yields waiting runs that a job's pause keeps from starting, in no defined order.
+
+    It looks for triggered runs only among the first `most` pending ones, so rules must not use it.
+    """
+    if is_holding(state, job) and (own := state.run_indexes.get(job)) is not None:
+        triggered = (name for name in islice(own.pending, most) if name not in own.untriggered)
+        for name in chain(own.untriggered, triggered, own.active):
+            run = state.runs[name]
+            if is_held(state, run) and has_waiting_work(state, run):
+                yield run
+
+
+def has_waiting_work(state: State, run: Run) -> bool:
+    """Whether any work of an unfinished run is waiting to start.
+
+    For a started parent, that means that one of its children is waiting or is yet to be created.
+    """
+    family = run.stage.family
+    if run.state is not RunState.LEASED or family is None:
+        return run.lease is None
+    if family.created < family.count or family.unfinished > _running_children(state, run.job):
+        return True
+    return any(map(state.waiting.__contains__, state.families.children.get(run.name, ())))
+
+
+def _running_children(state: State, job: str) -> int:
+    children = state.run_indexes[job].children
+    return 0 if children is None else children.held
+
+
+def reason(state: State, job: str) -> str:
+    """Explains to users why the held runs of a job wait."""
+    note, until_ms = state.jobs[job].pause_note, state.pauses[job].until_ms
+    end = f"until {utc_text(until_ms)}" if until_ms else "until it is resumed"
+    return f"held: job {job} is paused {end}" + (f" ({note})" if note else "")
+
+
+def set_pause(
+    state: State,
+    job: str,
+    cause: PauseCause | None,
+    *,
+    hold: bool,
+    until_ms: int = 0,
+    is_automatic: bool = False,
+    own: tuple[bool, int] | None = None,
+) -> None:
+    """Stores the cause and options of a job's pause.
+
+    Args:
+        hold: whether the pause also keeps waiting runs from starting. False does not undo an
+            earlier True; only resuming the job does.
+        until_ms: when the pause ends, or 0 if it lasts until the job is resumed.
+    """
+    pause = replace(pause_of(state, job), until_ms=until_ms, own=own)
+    if state.schema >= schemas.PAUSE_CAUSES:
+        pause = replace(pause, cause=cause, is_automatic=is_automatic)
+    if hold and not pause.hold_index:
+        pause = replace(pause, hold_index=state.index)
+    if pause != Pause(job):
+        state.put_pause(pause)
+    else:
+        state.pauses.pop(job, None)
+
+
+def note_skipped(state: State, job: Job, decisions: tuple[Decision, ...]) -> None:
+    """Records which times an edit skips because the job is paused, for its resume to report."""
+    if state.schema < schemas.SKIPS_IN_PAUSES or not (skipped := skipped_by(job, decisions)):
+        return
+    pause = pause_of(state, job.name)
+    first_ms, _ = pause.skipped_ms or skipped
+    state.put_pause(replace(pause, skipped_ms=(first_ms, skipped[1])))
+
+
+def skipped_by(job: Job, decisions: tuple[Decision, ...]) -> tuple[int, int] | None:
+    """The first and last time that an edit skips, if a resume would have found any of them due."""
+    if not (job.paused and decisions) or job.next_time_ms is None:
+        return None
+    first_ms, last_ms = decisions[0].behind_from_ms, decisions[-1].behind_to_ms
+    return (first_ms, last_ms) if job.next_time_ms <= last_ms else None
+
+
+def can_pass(state: State, own: RunIndex, run: Run) -> bool:
+    """Whether a run that was triggered during a pause may start ahead of the job's active runs.
+
+    It may if none of the active runs is executing, and the pause keeps all of them from continuing.
+    In the same way, any run may pass those that are withheld after an offboarding.
+    """
+    if not (is_holding(state, run.job) or offboarding.withholds(state, run.job)):
+        return False
+    if len(own.active) > HELD_MAX or is_held_back(state, run):
+        return False
+    if own.held and (
+        state.schema < schemas.PASSES_HELD_PARENTS or _running_children(state, run.job)
+    ):
+        return False
+    if not run.is_parent and 0 < own.max_held <= own.held:
+        return False  # the job's started parents already use up its `max_concurrent`
+    others = map(state.runs.__getitem__, own.active)
+    return all(other.lease is None and is_held_back(state, other) for other in others)
+
+
+def is_held_back(state: State, run: Run) -> bool:
+    return is_held(state, run) or offboarding.is_withheld(state, run)
+
+
+def make_way(state: State, own: RunIndex, run: Run) -> None:
+    """Sets aside the active runs that a pause holds, so that a triggered run can start first.
+
+    A run that waits for a retry moves to PENDING, with its attempts unchanged. A started parent
+    stays active, but its `is_passed` flag is set, which makes its children wait for the triggered
+    run. This keeps an invariant: apart from such parents, an active run that forbids overlap is its
+    job's only active run.
+    """
+    if can_pass(state, own, run):
+        for name in sorted(own.active):
+            other = state.runs[name]
+            if other.state is RunState.LEASED and (family := other.stage.family) is not None:
+                if own.max_held or not may_run_together(state, run, other):
+                    family = replace(family, is_passed=True)
+                    put_run(state, changed(other, family=family, revision=state.index))
+            elif not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
+                put_run(state, changed(other, state=RunState.PENDING, revision=state.index))
+
+
+def may_overlap(run: Run) -> bool:
+    """Whether a run may be active alongside other runs of the same definition.
+
+    An `each_host` parent always may, because its overlap policy applies to its children on each
+    host.
+    """
+    return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
+
+
+def may_run_together(state: State, one: Run, other: Run) -> bool:
+    """Whether two runs of a job may be active at once.
+
+    Only `each_host` runs are kept apart host by host. Any other run may execute on any host.
+    """
+    specs = one.template, other.template
+    if (
+        state.schema >= schemas.EACH_HOST_EXCLUDES
+        and specs[0].is_each_host != specs[1].is_each_host
+    ):
+        return specs[0].overlap is specs[1].overlap is Overlap.ALLOW
+    return may_overlap(one) and may_overlap(other)
+
+
+def is_passed(run: Run) -> bool:
+    return run.stage.family is not None and run.stage.family.is_passed
+
+
+def passed_by(state: State, parent: Run) -> str | None:
+    """Returns the name of the active run that an overtaken parent's children wait for, if any.
+
+    A parent is overtaken (`is_passed`) when a triggered run starts ahead of it during a pause. If
+    several parents have been overtaken, the one that started last continues first.
+    """
+    own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
+    others = (state.runs[name] for name in sorted(own.active))
+    ahead = [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
+    is_full = 0 < own.max_held <= len(ahead)
+    for other in ahead:
+        if is_full or not may_run_together(state, parent, other):
+            return other.name
+    return None
+
+
+def cover(state: State, job: Job, new: Run) -> bool:
+    """Merges `new` into the newest waiting run, if a pause holds `HELD_MAX` runs of the job.
+
+    `new` is a run that the job's `after` setting created. After a merge, the waiting run refers to
+    the upstream run of `new`, and covers the nominal times of both runs. Returns False if nothing
+    was merged; the caller must then store `new`.
+    """
+    if not is_holding(state, job.name):
+        return False
+    pause, own = state.pauses[job.name], state.index_of(job)
+    newest = state.runs.get(pause.newest)
+    if (
+        len(own.pending) + len(own.active) - own.held < HELD_MAX
+        or newest is None
+        or newest.state is not RunState.PENDING
+        or offboarding.is_apart(state, newest)
+        or not same_execution(state.spec_of(newest), job.spec)
+        or 0 < min(_first_ms(newest), _first_ms(new)) <= restores.time_ms(state)
+        # A merged run has a result for one time only, so the failure would never be replaced.
+        or any(after_results.repeats_failure(state, run) for run in (newest, new))
+    ):
+        state.pauses[job.name] = replace(pause, newest=new.name)
+        return False
+    count = max(newest.covers_count, 1) + 1
+    period = _span(state, newest.origin.inherited, new.origin.inherited)
+    origin = replace(newest.origin, upstream=new.upstream, covers_count=count, inherited=period)
+    put_run(state, changed(replace(newest, origin=origin), revision=state.index))
+    return True
+
+
+def _first_ms(run: Run) -> int:
+    period = run.origin.inherited
+    return run.create_time_ms if period is None else period.from_ms
+
+
+def _span(state: State, older: Period | None, newer: Period | None) -> Period | None:
+    if older is None or newer is None:
+        return older or newer
+    from_ms, to_ms = min(older.from_ms, newer.from_ms), max(older.to_ms, newer.to_ms)
+    is_marked = state.schema >= schemas.AFTER_RESULTS
+    return Period(newer.nominal_time_ms, from_ms, to_ms, older.count + newer.count, is_marked)

@@ -1,0 +1,1 @@
+"""Jobs that depend on other jobs (`after`, `needs`), and backfills and repairs."""

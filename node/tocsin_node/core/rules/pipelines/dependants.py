@@ -1,0 +1,240 @@
+"""Dependants: jobs whose `after` setting starts them when a run of an upstream job ends.
+
+A dependant's run is created in the log entry that ends the upstream run, so a leader change can
+neither lose nor repeat it. Its name is derived from the upstream run's name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+from tocsin_node.core import schemas
+from tocsin_node.core.model import (
+    After,
+    Cause,
+    Condition,
+    Job,
+    JobSpec,
+    Origin,
+    Period,
+    Run,
+    RunState,
+    new_run,
+    utc_name,
+)
+from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.sharding import ties
+from tocsin_node.core.store import after_results
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+# The most jobs that may run `after` one job. This bounds the runs that one run's end creates.
+DEPENDANTS_MAX = 1_000
+UPSTREAM_MAX = 1_000  # the most jobs that one job may depend on, directly or indirectly
+# A dependant's run name includes the last part of the upstream run's name, or a hash of that part
+# if it is longer than this.
+LAST_PART_CHARS_MAX = 80
+
+_ENDS = {RunState.SUCCEEDED: Condition.SUCCESS, RunState.FAILED: Condition.FAILURE}
+
+
+def upstream_jobs(spec: JobSpec) -> list[str]:
+    """The jobs that a definition runs after or needs."""
+    return [after.job for after in spec.after] + [need.job for need in spec.needs]
+
+
+def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> Rejected | None:
+    """Why a definition may not depend on the jobs or the queue that it names; None if it may.
+
+    Args:
+        before: the job's previous definition, if any. An upstream job that `before` already named
+            is allowed even if it has since been deleted.
+    """
+    if state.sharding.shards and (refused := ties.job_refusal(state, name, spec)) is not None:
+        return refused
+    if not (spec.after or spec.needs):
+        return None
+    known = upstream_jobs(before) if before is not None else []
+    for at, upstream in enumerate(upstream_jobs(spec)):
+        if upstream == name:
+            return _cycle(name, name)
+        if state.job(upstream) is None and upstream not in known:
+            return Rejected(
+                Reason.JOB_NOT_FOUND,
+                f"{name} depends on job {upstream}, which does not exist",
+                {"job": upstream},
+            )
+        others = state.dependants.get(upstream, {})
+        is_added = at < len(spec.after) and name not in others
+        if is_added and not capacity.admits(state, DEPENDANTS_MAX, others, name):
+            return Rejected(
+                Reason.QUOTA_EXCEEDED,
+                f"job {upstream} has reached its limit of {DEPENDANTS_MAX} dependent jobs",
+            )
+    for need in spec.needs:
+        job = state.job(need.job)
+        is_new = name not in state.needed_by.get(need.job, ())
+        if job is not None and not job.template.schedules and is_new:
+            message = f"{name} needs {need.job}, which has no schedule; use `after` for such a job"
+            return Rejected(Reason.UPSTREAM_UNSCHEDULED, message, {"job": need.job})
+    return _upstream_refusal(state, name, spec)
+
+
+def _upstream_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
+    """Rejects a definition that forms a cycle or has too many upstream jobs.
+
+    Any new cycle passes through the new definition, so searching from there is enough.
+    """
+    seen = dict.fromkeys(upstream_jobs(spec))
+    queue = list(seen)
+    while queue:
+        if (job := state.job(queue.pop())) is not None:
+            for upstream in upstream_jobs(job.template):
+                if upstream == name:
+                    return _cycle(name, job.name)
+                if upstream not in seen:
+                    seen[upstream] = None
+                    queue.append(upstream)
+        if len(seen) > UPSTREAM_MAX:
+            return Rejected(
+                Reason.QUOTA_EXCEEDED, f"{name} depends on more than {UPSTREAM_MAX} jobs"
+            )
+    return None
+
+
+def _cycle(name: str, through: str) -> Rejected:
+    message = f"{name} would run after itself, through {through}"
+    return Rejected(Reason.DEPENDENCY_CYCLE, message, {"job": name, "through": through})
+
+
+def start(state: State, ended: Run) -> None:
+    """Creates a run of each job whose `after` condition is met by the run that has just ended."""
+    for run in following(state, ended):
+        _store(state, state.jobs[run.job], run)
+
+
+def start_planned(state: State, name: str, upstream: str, period: Period | None) -> None:
+    """Creates a run that `following` has named, unless its job was deleted since."""
+    if (job := state.job(name.rpartition("/")[0])) is not None:
+        _store(state, job, new_run(job, name, _origin(state, upstream, period)))
+
+
+def following(state: State, ended: Run) -> Iterator[Run]:
+    """The runs that the end of a run calls for. They are not stored."""
+    names = state.dependants.get(ended.job)
+    if not names or state.job(ended.job) is None:
+        return  # the runs of a deleted job start nothing
+    for name in sorted(names):
+        job = state.job(name)
+        assert job is not None, f"{name} is among the dependants of {ended.job} and is no job"
+        if not any(_holds(after, ended) for after in job.template.after):
+            continue
+        period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
+        yield new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period))
+
+
+def _store(state: State, job: Job, run: Run) -> None:
+    # Skip the run if its name is taken, which `following` allows only before schema 7. Also skip it
+    # if the job is paused and `holds.cover` merges it into a run that is already waiting.
+    if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
+        return
+    put_run(state, run)
+    if job.template.finish_within_ms:
+        overdue.watch(state, run)
+
+
+def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) -> None:
+    """Creates a repair's run for each inherited time that is still unsuccessful and has none."""
+    if (job := state.job(name)) is None:
+        return
+    unfinished = (*state.untriggered.get(name, ()), *state.active.get(name, ()))
+    busy = {
+        run.origin.inherited.nominal_time_ms
+        for run in map(state.runs.__getitem__, unfinished)
+        if run.origin.inherited and after_results.upstream_job(run) == upstream
+    }
+    kept, suffix = after_results.of(state, name, upstream), _suffix(upstream)
+    for time_ms in times:
+        series, stamp = kept.at(time_ms), utc_name(time_ms)
+        if series is not None and series.result is not RunState.SUCCEEDED and time_ms not in busy:
+            origin = _origin(state, f"{upstream}/{stamp}", series.period(time_ms))
+            run = new_run(job, f"{name}/after-{stamp}.repair-{state.index}{suffix}", origin)
+            put_run(state, run)
+
+
+def _origin(state: State, upstream: str, period: Period | None) -> Origin:
+    return Origin(
+        Cause.AFTER,
+        nominal_time_ms=None,
+        due_time_ms=state.time_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        upstream=upstream,
+        inherited=period,
+    )
+
+
+def _holds(after: After, ended: Run) -> bool:
+    if after.job != ended.job:
+        return False
+    return after.condition is Condition.ANY or after.condition is _ENDS.get(ended.state)
+
+
+def _unused_name(state: State, job: Job, upstream: Run) -> str:
+    """Returns the name for the run of `job` that the end of `upstream` creates.
+
+    This is `run_name`, plus a suffix if another run could have the same name. Two runs with one
+    name would share an idempotency key, even if the earlier run was evicted. Where possible the
+    suffix does not depend on the log index, so that a run that is created again after a restore
+    keeps its key.
+    """
+    name = run_name(job.name, upstream)
+    if state.schema < schemas.UNIQUE_AFTER_NAMES:
+        return name
+    if _is_ambiguous(state, job, upstream):
+        name += _suffix(f"{upstream.name} {upstream.cause is Cause.BACKFILL}")
+    if name in state.runs:  # an earlier upstream run had the same name as this one
+        name = run_name(job.name, upstream) + _suffix(f"{upstream.name} {state.index}")
+    return name
+
+
+def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
+    """Whether `run_name` could return the same name for a different upstream run."""
+    period = upstream.origin.period
+    earliest_ms = upstream.create_time_ms if period is None else period.from_ms
+    if job.version != job.uid and job.update_time_ms >= earliest_ms:
+        # `job` was edited at or after the upstream run's time. Before the edit, it may have run
+        # after a different job with the same uid, and that job's run for the same time would have
+        # produced the same name.
+        return True
+    for after in job.template.after:
+        if after.job != upstream.job:
+            # `run_name` identifies the upstream job only by its uid, the log index of its creation.
+            # Jobs created in one log entry share a uid, and so can jobs from different shards.
+            if (other := state.jobs.get(after.job)) is not None and other.uid == upstream.uid:
+                return True
+        elif after.condition is Condition.ANY and upstream.cause is Cause.BACKFILL:
+            return True  # a backfill run may reuse the name of a run that missed its deadline
+    return False
+
+
+def _suffix(text: str) -> str:
+    return "-" + hashlib.blake2b(text.encode(), digest_size=6).hexdigest()
+
+
+def run_name(job: str, upstream: Run) -> str:
+    """The usual name for the run of `job` that the end of `upstream` creates.
+
+    The name includes the upstream job's uid. That tells most upstream jobs apart, including one
+    that was deleted and created again. It also includes the count of manual retries, because a
+    retried run ends again, and each end creates another dependent run.
+    """
+    last = upstream.name.rpartition("/")[2]
+    if len(last) > LAST_PART_CHARS_MAX:
+        last = hashlib.blake2b(last.encode(), digest_size=16).hexdigest()
+    again = f".{upstream.hand_retry_count}" if upstream.hand_retry_count else ""
+    return f"{job}/after-{last}.{upstream.uid}{again}"

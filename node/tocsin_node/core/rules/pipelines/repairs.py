@@ -1,0 +1,229 @@
+"""Repairs: run a job's unsuccessful times again, and then the times of jobs that need them.
+
+A repair is a backfill whose `Rerun` record lists every nominal time to run. Its first log entry
+stores the whole plan, so the repair continues if its caller goes away. For each time, the repair
+does the first of these that applies: it uses the time's unfinished run, backfills the time if it
+was skipped or missed, retries its failed run, or creates a new run. Until then the time counts as
+unfinished for every run that needs it (planning/needs.py).
+
+A time is "stale" if it needs a time that is being repaired. If a stale time's old run has a
+checkpoint or children, a retry would resume work that used the old inputs, so the time gets a new
+run instead.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import BeginRepair, RepairTimes
+from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
+    BulkOperation,
+    Cause,
+    Run,
+    RunState,
+    WideKind,
+    changed,
+)
+from tocsin_node.core.rerun import Rerun, RerunJob
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.definitions import bulk
+from tocsin_node.core.rules.pipelines import backfill, dependants, reruns
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+AT_ONCE = 10  # the most runs of one job that a repair has running or ready to start
+
+
+def cannot_begin(state: State, command: BeginRepair) -> Rejected | None:
+    for part in command.jobs:
+        if (job := state.job(part.job)) is None or job.uid != part.uid:
+            return Rejected(Reason.STALE_PLAN, f"job {part.job} was changed concurrently")
+        if part.count and (refused := reruns.params_refusal(state, part.job)) is not None:
+            return refused
+    for other in state.reruns.values():
+        if other.id > command.seen_index and any(other.of_job(p.job) for p in command.jobs):
+            return Rejected(Reason.STALE_PLAN, "another repair or backfill began concurrently")
+    return capacity.refusal(state, shares.BACKFILLS, command.name) or reruns.refusal(
+        state, command.name
+    )
+
+
+def begin_repair(state: State, command: BeginRepair) -> Result:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
+        return known
+    if (refused := cannot_begin(state, command)) is not None:
+        return refused
+    if state.index in state.wide:
+        return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
+    order = backfill.Order(command.name, command.from_ms, command.to_ms, AT_ONCE)
+    total = sum(part.count for part in command.jobs)
+    change = bulk.begin(state, WideKind.BACKFILL, order.words(), total=total)
+    # Name the repair's runs after the log index instead of the request id. A caller may reuse a
+    # request id on another day, and the runs must still get new idempotency keys.
+    reruns.begin(state, f"repair-{state.index}", command.jobs, is_repair=True)
+    for part in command.jobs:
+        _take_over_unfinished(state, state.reruns[change.id], part)
+    for name in command.runs:
+        if name in state.waiting and not runs.cannot_change_definition(state, state.runs[name]):
+            runs.restart(state, state.runs[name])
+        elif _can_retry(state, name):
+            runs.requeue(state, state.runs[name], current_definition=True)
+    for job, upstream, times in command.after_times:
+        dependants.start_again(state, job, upstream, times)
+    checks.remember(state, command.request, command.name)
+    return Applied(change)
+
+
+def _take_over_unfinished(state: State, rerun: Rerun, part: RerunJob) -> None:
+    """Restarts or replaces a job's unfinished runs for the times that a new repair lists.
+
+    If possible, a waiting run switches to the job's current definition and waits for its `needs`
+    again. Otherwise, and for a run that is executing, each of the run's listed times gets a new
+    run. A waiting run that would resume work done with the old inputs is cancelled.
+    """
+    for run in sorted(_unfinished(state, part.job), key=lambda each: each.name):
+        if not (times := reruns.times_of(state, part, run)):
+            continue
+        is_waiting, is_spoiled = run.name in state.waiting, _has_stale_work(state, part, run)
+        if is_waiting and not is_spoiled and not runs.cannot_change_definition(state, run):
+            runs.restart(state, changed(run, released_to_ms=0))
+            continue
+        for time_ms in times:
+            _create(state, rerun, part.job, time_ms)
+        if is_waiting and is_spoiled:
+            runs.cancel(state, run, "a repair runs its times again from the start")
+
+
+def _has_stale_work(state: State, part: RerunJob, run: Run) -> bool:
+    """Whether a run has children or a checkpoint that used inputs which are being repaired.
+
+    Such a run must be replaced, not reset. A reset run would keep its idempotency keys, so handlers
+    would skip the work as already done.
+    """
+    has_work = run.stage.family is not None or bool(run.checkpoint)
+    return has_work and any(map(part.is_stale, reruns.times_of(state, part, run)))
+
+
+def _unfinished(state: State, job: str) -> list[Run]:
+    names = (*state.untriggered.get(job, ()), *state.active.get(job, ()))
+    return [run for run in map(state.runs.__getitem__, names) if run.cause in SCHEDULED_CAUSES]
+
+
+def room(state: State, part: RerunJob) -> int:
+    """How many more of a job's nominal times a repair may start now, up to `AT_ONCE`.
+
+    Runs that wait for their `needs` do not count toward that limit. Otherwise a few runs whose
+    upstream runs failed again would use it up, and the repair would never reach the remaining
+    times.
+    """
+    names = (*state.active.get(part.job, ()), *state.untriggered.get(part.job, ()))
+    ready = (
+        run
+        for run in map(state.runs.__getitem__, names)
+        if (run.cause is Cause.BACKFILL or run.origin.rerun) and not run.awaits_needs
+    )
+    wanted = AT_ONCE - len(list(islice(ready, AT_ONCE)))
+    return reruns.room(state, part.job, part.time_at(part.created), wanted)
+
+
+def to_start(state: State, part: RerunJob, count: int) -> dict[int, bool]:
+    """Maps the next `count` times to repair of one job to whether each still needs a run."""
+    first_ms = part.time_at(part.created)
+    last_ms = part.time_at(min(part.created + count, part.count) - 1)
+    busy = {
+        time_ms
+        for run in _unfinished(state, part.job)
+        if (run.covers_from_ms or 0) <= last_ms and first_ms <= (run.covers_to_ms or 0)
+        for time_ms in reruns.times_of(state, part, run, first_ms, last_ms)
+    }
+    return {
+        time_ms: result is RunState.PENDING and time_ms not in busy
+        for time_ms, result in part.between(first_ms - 1, last_ms).items()
+    }
+
+
+def is_skipped(state: State, job: str, time_ms: int) -> bool:
+    """Whether a time was skipped or missed, so that a repair must backfill it.
+
+    The `RepairTimes` command for such a time must have its `skipped` field set.
+    """
+    kept = state.ledger[job].range_at(time_ms)
+    return kept is not None and backfill.may_run(kept)
+
+
+def repair_times(state: State, command: RepairTimes) -> Result:
+    change = state.wide_active.get(command.change)
+    part = next((p for p in reruns.remaining(state, command.change) if p.job == command.job), None)
+    stale = Rejected(Reason.STALE_PLAN, f"repair {command.change} has moved on")
+    if change is None or part is None or part.created != command.created or command.count < 1:
+        return stale
+    if (refused := reruns.params_refusal(state, part.job)) is not None:
+        return refused
+    times, skipped = to_start(state, part, command.count), command.skipped
+    wanted = tuple(time_ms for time_ms, is_wanted in times.items() if is_wanted)
+    if skipped is None:
+        if any(is_skipped(state, part.job, time_ms) for time_ms in wanted):
+            return stale
+        _run_again(state, state.reruns[change.id], part, wanted)
+    elif wanted and skipped.times == wanted and backfill.can_divide(state, part.job, skipped):
+        backfill.divide(state, part.job, skipped)
+        backfill.create_runs(state, change.id, state.jobs[part.job], wanted, "")
+    else:
+        return stale
+    _advance(state, change, part, len(times))
+    return Applied()
+
+
+def _advance(state: State, change: BulkOperation, part: RerunJob, count: int) -> None:
+    rerun = state.reruns[change.id]
+    state.reruns[change.id] = rerun.with_job(replace(part, created=part.created + count))
+    state.put_wide(replace(change, done=change.done + count))
+
+
+def _run_again(state: State, rerun: Rerun, part: RerunJob, times: tuple[int, ...]) -> None:
+    """Retries the last run of each time if it was unsuccessful, and otherwise creates a run."""
+    last: dict[int, Run] = {}
+    for run in state.ordinary_runs(part.job) if times else ():
+        if run.cause in SCHEDULED_CAUSES and checks.ended(run):
+            for time_ms in reruns.times_of(state, part, run, times[0], times[-1]):
+                last[time_ms] = max(last.get(time_ms, run), run, key=_end)
+    for time_ms in times:
+        old = last.get(time_ms)
+        if old is not None and not checks.ended(state.runs[old.name]):
+            continue  # this loop has already retried the run, for an earlier time that it covers
+        if old is None or not _can_retry(state, old.name) or _has_stale_work(state, part, old):
+            _create(state, rerun, part.job, time_ms)
+            continue
+        # Make the retried run due now, like the repair's new runs. With its old due time, it would
+        # start ahead of the new runs for earlier times.
+        owner = old.origin.rerun if old.origin.rerun in state.reruns else rerun.id
+        origin = replace(old.origin, rerun=owner, due_time_ms=state.time_ms)
+        again = changed(replace(old, origin=origin), released_to_ms=0)
+        runs.requeue(state, again, current_definition=True)
+
+
+def _end(run: Run) -> tuple[int, str]:
+    return run.end_index, run.name
+
+
+def _can_retry(state: State, name: str) -> bool:
+    """Whether a run can be retried with its job's current definition.
+
+    An exceeded quota or limit is ignored, because `room` checks the limit on pending runs.
+    """
+    if (run := state.runs.get(name)) is not None and offboarding.is_apart(state, run):
+        return False
+    return runs.cannot_retry(state, name, current_definition=True) in (None, Reason.QUOTA_EXCEEDED)
+
+
+def _create(state: State, rerun: Rerun, job: str, time_ms: int) -> None:
+    run = reruns.backfill_run(state, state.jobs[job], time_ms, rerun.request, rerun.id)
+    if run.name not in state.runs:
+        put_run(state, run)

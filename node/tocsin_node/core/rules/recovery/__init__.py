@@ -1,0 +1,1 @@
+"""What a restore from a backup, or an outage, changes."""

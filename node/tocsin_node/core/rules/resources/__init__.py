@@ -1,0 +1,1 @@
+"""Limits on concurrency, rates, memory and the work of one log entry."""

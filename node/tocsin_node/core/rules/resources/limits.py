@@ -1,0 +1,291 @@
+"""Concurrency and rate limits of queues, namespaces, jobs and concurrency keys.
+
+Anything that can have such a limit is a "scope". A "gate" is the stored limits and pause of a queue
+or namespace. Limits are checked when a grant is applied from the log, so they are exact across
+leader changes.
+
+Rate limits are token buckets that use integers and fill with cluster time, so that replicas agree.
+Each millisecond adds `rate_runs` units to a bucket, and a grant takes `rate_interval_ms` units.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.command import DeleteGate, PauseGate, SetGate
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    SECOND_MS,
+    PauseCause,
+    Run,
+    Scope,
+    ScopeKind,
+    ScopeLimits,
+    utc_text,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.rules.sharding import anchors
+from tocsin_node.core.store.counters import LeaseCounter, key_name
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.state import State
+
+GATES_MAX = 10_000
+_GATED = frozenset({ScopeKind.QUEUE, ScopeKind.NAMESPACE})
+
+
+# For each scope that applies to a run: its counter of leased runs, and its concurrency limit (0 for
+# none). The order is queue, namespace, job, concurrency key.
+Applicable = tuple[tuple[LeaseCounter | RunIndex, int], ...]
+
+
+def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
+    """Returns the counter and limit of each scope that must be checked to grant a run.
+
+    A scope is the run's queue, namespace, job or concurrency key. For most runs the result is
+    empty. A queue or namespace is left out if it is not paused, has no rate limit, and has room for
+    at least two more runs.
+    """
+    spec = run.template
+    found: Applicable = ()
+    # Runs that a concurrency limit of one keeps apart must get different fencing tokens, but all
+    # grants in one log entry share a token. So such a scope gets only one grant per entry (see
+    # `spend`). `exclusive` is true if this entry has made such a grant. Scopes without a limit are
+    # then checked too, because a later command of the same entry may have removed the limit.
+    exclusive = state.alone_index == state.index
+    if state.gates or exclusive:
+        for counter in state.queue_leases.peek(spec.queue), own.namespace:
+            if (gate := counter.gate) is None:
+                if exclusive:
+                    found += ((counter, 0),)
+            elif (
+                exclusive or gate.paused or gate.rate_runs or 0 < gate.max_held <= counter.held + 1
+            ):
+                found += ((counter, gate.max_held),)
+    if own.max_held or exclusive:
+        found += ((own, own.max_held),)
+    if spec.concurrency_key:
+        counter = state.key_leases.peek(key_name(run.job, spec))
+        found += ((counter, most_held(state, run, counter.scope)),)
+    return found
+
+
+def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
+    """The refusal by the first limit that keeps a run from being granted now, if any."""
+    if (found := _first_limit(scopes, now_ms)) is None:
+        return None
+    (kind, name), why = found
+    return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}", {"limit": f"{kind}/{name}"})
+
+
+def explain(state: State, run: Run, *, now_ms: int) -> str:
+    """Explains to users which limit keeps a run waiting; "" if none does."""
+    found = _first_limit(applicable(state, state.index_for(run), run), now_ms)
+    return "" if found is None else found[1]
+
+
+def _first_limit(scopes: Applicable, now_ms: int) -> tuple[Scope, str] | None:
+    """The first scope that admits no grant now, and the reason."""
+    for counter, most in scopes:
+        gate = counter.gate
+        if gate is not None and (why := _shut(gate, now_ms)):
+            return counter.scope, why
+        if most and counter.held >= most:
+            return counter.scope, f"{words(counter.scope)} is at its concurrency limit of {most}"
+    return None
+
+
+def most_held(state: State, run: Run, scope: Scope) -> int:
+    """A scope's concurrency limit for a run; 0 means none.
+
+    A job's limits come from its current definition, so an edit also applies to waiting runs. A
+    concurrency key has the lowest limit of the jobs that use it. If the run's job was deleted or
+    has changed its key, the limit in the run's own definition counts as well.
+    """
+    kind, _ = scope
+    if kind in _GATED:
+        gate = state.gates.get(scope)
+        return gate.max_held if gate is not None else 0
+    job = state.jobs[run.job]
+    if kind is ScopeKind.JOB:
+        return job.template.max_concurrent_runs
+    named: Iterable[int] = state.key_limits.get(scope, ())
+    spec = run.template
+    if not job.deleted and job.template.concurrency_key == spec.concurrency_key:
+        return min(named)
+    return min((spec.max_concurrent_per_key, *named))
+
+
+def level(gate: ScopeLimits, now_ms: int) -> int:
+    """The units in a rate limit's token bucket at `now_ms`. A grant takes `rate_interval_ms`."""
+    filled = gate.level + max(0, now_ms - gate.level_time_ms) * gate.rate_runs
+    return min(filled, gate.burst * gate.rate_interval_ms)
+
+
+def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
+    """The earliest time, not before `now_ms`, at which a rate limit allows a grant."""
+    missing = gate.rate_interval_ms - level(gate, now_ms)
+    return now_ms if missing <= 0 else now_ms - (-missing // gate.rate_runs)
+
+
+def spend(state: State, scopes: Applicable) -> Rejected | None:
+    """Charges a grant to the rate limits in `scopes`, and returns None if it is allowed.
+
+    The grant is rejected if a scope with a concurrency limit of one already had a grant in this log
+    entry. Both grants would otherwise have the same fencing token.
+    """
+    index = state.index
+    for counter, most in scopes:
+        if counter.alone_index == index or (most == 1 and counter.granted_index == index):
+            kind, name = counter.scope
+            message = f"{words(counter.scope)} had a grant in the same entry"
+            return Rejected(Reason.BLOCKED, message, {"limit": f"{kind}/{name}"})
+    for counter, most in scopes:
+        if most == 1:
+            kind, name = counter.scope
+            # For a concurrency key, `applicable` may have returned a temporary counter that is not
+            # in the state, so look up the stored one.
+            stored = state.key_leases[name] if kind is ScopeKind.KEY else counter
+            stored.alone_index = state.alone_index = index
+        gate = counter.gate
+        if gate is not None and gate.rate_runs:
+            left = level(gate, state.time_ms) - gate.rate_interval_ms
+            state.spend(counter.scope, replace(gate, level=left, level_time_ms=state.time_ms))
+    return None
+
+
+def words(scope: Scope) -> str:
+    """Names a scope in messages: `queue batch`, `concurrency key eu of namespace billing`."""
+    kind, name = scope
+    if kind is ScopeKind.KEY:
+        namespace, _, key = name.partition("/")
+        return f"concurrency key {key!r} of namespace {namespace}"
+    if name.endswith(CHILD_MARK):
+        return f"{kind} {name[:-1]} (max_parallel)"
+    return f"{kind} {name}"
+
+
+def shut_words(gate: ScopeLimits) -> str:
+    note = f" ({gate.note})" if gate.note else ""
+    until = f" until {utc_text(gate.until_ms)}" if gate.until_ms else ""
+    return f"{words((gate.kind, gate.name))} is paused{until}{note}"
+
+
+def _shut(gate: ScopeLimits, now_ms: int) -> str:
+    """Explains why a pause or a rate limit forbids a grant now; "" if neither does."""
+    if gate.paused:
+        return shut_words(gate)
+    if gate.rate_runs and level(gate, now_ms) < gate.rate_interval_ms:
+        return (
+            f"{words((gate.kind, gate.name))} is limited to {gate.rate_runs} per "
+            f"{gate.rate_interval_ms / SECOND_MS:g} s; the next run can start at "
+            f"{utc_text(permit_time_ms(gate, now_ms))}"
+        )
+    return ""
+
+
+def set_gate(state: State, command: SetGate) -> Result:
+    scope = (command.kind, command.name)
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
+        return known if isinstance(known, Rejected) else Applied(state.gates.get(scope), True)
+    if (refused := cannot_set_gate(state, command)) is not None:
+        return refused
+    old = state.gates.get(scope)
+    gate = replace(
+        old or ScopeLimits(command.kind, command.name, state.index),
+        version=state.index,
+        max_held=command.max_held,
+        rate_runs=command.rate_runs,
+        rate_interval_ms=max(1, command.rate_interval_ms),
+        burst=command.burst,
+    )
+    gate = put_settings(state, gate)
+    anchors.gate_changed(state, command)
+    checks.remember(state, command.request, command.name)
+    return Applied(gate)
+
+
+def put_settings(state: State, gate: ScopeLimits) -> ScopeLimits:
+    """Stores and returns the limits of a queue or namespace.
+
+    The token bucket of an existing rate limit is not refilled, so that an edit allows no extra
+    burst.
+    """
+    old = state.gates.get((gate.kind, gate.name))
+    full = left = gate.burst * gate.rate_interval_ms
+    if old is not None and old.rate_runs:
+        left = level(old, state.time_ms) * gate.rate_interval_ms // old.rate_interval_ms
+    gate = replace(gate, level=min(left, full), level_time_ms=state.time_ms)
+    state.put_gate(gate)
+    return gate
+
+
+def pause_gate(state: State, command: PauseGate) -> Result:
+    scope = (command.kind, command.name)
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
+        return known if isinstance(known, Rejected) else Applied(state.gates.get(scope), True)
+    if (refused := cannot_set_gate(state, command)) is not None:
+        return refused
+    gate = state.gates.get(scope) or ScopeLimits(command.kind, command.name, state.index)
+    if not command.paused and command.until_ms not in (0, gate.until_ms):
+        return Rejected(Reason.STALE_PLAN, f"the pause of {words(scope)} was changed concurrently")
+    note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
+    if command.cause is not PauseCause.RESTORE:
+        gate = replace(gate, earlier_until_ms=0, earlier_note="")
+    elif gate.until_ms:
+        gate = replace(gate, earlier_until_ms=gate.until_ms, earlier_note=gate.note)
+    gate = replace(gate, cause=command.cause)
+    gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
+    if command.paused:
+        gate = silence.paused(
+            gate, state.time_ms, silent_until_ms=until_ms if command.silent else 0
+        )
+    elif state.schema >= schemas.PAUSE_TIMES:
+        gate = silence.resumed(gate, state.time_ms)
+    state.put_gate(gate)
+    checks.remember(state, command.request, command.name)
+    return Applied(gate)
+
+
+def delete_gate(state: State, command: DeleteGate) -> Result:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
+        return known
+    if (refused := cannot_delete_gate(state, command)) is not None:
+        return refused
+    state.drop_gate((command.kind, command.name))
+    anchors.gate_changed(state, command)
+    checks.remember(state, command.request, command.name)
+    return Applied()
+
+
+def cannot_set_gate(state: State, command: SetGate | PauseGate) -> Rejected | None:
+    old = state.gates.get((command.kind, command.name))
+    if isinstance(command, SetGate) and (moved := _gate_moved(old, command.version)) is not None:
+        return moved
+    if old is None and len(state.gates) >= GATES_MAX:
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"at most {GATES_MAX} queues and namespaces can have limits"
+        )
+    return None
+
+
+def cannot_delete_gate(state: State, command: DeleteGate) -> Rejected | None:
+    scope = (command.kind, command.name)
+    old = state.gates.get(scope)
+    if old is None:
+        message = f"{words(scope)} has no limits of its own"
+        return Rejected(Reason.QUEUE_NOT_FOUND, message, {"queue": command.name})
+    return _gate_moved(old, command.version)
+
+
+def _gate_moved(gate: ScopeLimits | None, version: int) -> Rejected | None:
+    current = 0 if gate is None else gate.version
+    if version in (0, current):
+        return None
+    return Rejected(
+        Reason.ETAG_MISMATCH, f"the limits are at version {current}", {"current_etag": str(current)}
+    )
