@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import resource
 import socket
 import sys
 from types import SimpleNamespace
@@ -112,6 +113,36 @@ async def test_sinks_take_their_share_and_keep_the_port_exclusive(host):
             listen(f"{host}:{port}")
         sinks.resize(0)
         assert await connected(30) == 200
+
+
+@linux
+def test_a_port_that_was_never_flooded_is_not_shared_with_another_server():
+    (port,) = free_ports(1)
+    with listen(f"127.0.0.1:{port}"):
+        (sinks,) = map(Sinks, listeners(port))
+        sinks.resize(0)
+        with pytest.raises(OSError, match="in use"):
+            socket.create_server(("127.0.0.1", port), reuse_port=True).close()
+
+
+@linux
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::]"])
+def test_sinks_that_cannot_be_opened_are_logged_once_and_tried_again(host, caplog):
+    (port,) = free_ports(1)
+    with listen(f"{host}:{port}"):
+        (sinks,) = map(Sinks, listeners(port))
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+        try:
+            sinks.resize(3)
+            sinks.resize(3)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        (message,) = caplog.messages
+        assert message.startswith(f"cannot limit new connections on port {port}: ")
+        sinks.resize(3)
+        assert len(list(listeners(port))) == 4
+        sinks.resize(0)
 
 
 @linux

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 import sys
@@ -30,6 +31,8 @@ STEP_S = 0.1
 LATE_S = 0.02  # a step that is this late shows a fully busy loop
 ALARM_AFTER_MS = 10_000
 CALM_AFTER_MS = 5_000
+
+log = logging.getLogger("tocsin_node.handshakes")
 
 
 class Handshakes:
@@ -103,41 +106,58 @@ class Sinks:
     """The sockets that share new connections with one listener."""
 
     def __init__(self, listener: socket.socket) -> None:
-        # Set only after binding, so that a second node still cannot take the port.
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        self._listener = listener.fileno()
         self._family, self._address = listener.family, listener.getsockname()
         self._is_dual = listener.family == socket.AF_INET6 and not listener.getsockopt(
             socket.IPPROTO_IPV6, socket.IPV6_V6ONLY
         )
         self._open: list[socket.socket] = []
+        self._has_failed = False
 
     def resize(self, count: int) -> None:
         while len(self._open) > count:
             self._open.pop().close()
-        with contextlib.suppress(OSError):  # out of files, so no connection is accepted anyway
+        try:
             while len(self._open) < count:
-                sink = socket.create_server(
-                    self._address,
-                    family=self._family,
-                    backlog=0,
-                    reuse_port=True,
-                    dualstack_ipv6=self._is_dual,
-                )
-                self._open.append(sink)
+                self._open.append(self._new_sink())
+        except (OSError, ValueError) as error:  # Without files, Python finds no dual stack.
+            if not self._has_failed:
+                cause = error if isinstance(error, OSError) else "too many open files"
+                log.warning("cannot limit new connections on port %d: %s", self._address[1], cause)
+            self._has_failed = True
+
+    def _new_sink(self) -> socket.socket:
+        # Set as late as possible, because other servers of this user can then bind the port too.
+        # Linux remembers that for the port, so clearing the option afterwards would not help.
+        with _borrowed(self._listener) as listener:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        return socket.create_server(
+            self._address,
+            family=self._family,
+            backlog=0,
+            reuse_port=True,
+            dualstack_ipv6=self._is_dual,
+        )
 
 
 def listeners(port: int) -> Iterator[socket.socket]:
     """Lends this process's sockets that listen on a TCP port. Only Linux shares a port evenly."""
     with contextlib.suppress(FileNotFoundError):
         for name in os.listdir("/proc/self/fd") if sys.platform == "linux" else ():
-            with contextlib.suppress(OSError):  # not a socket, or closed meanwhile
-                found = socket.socket(fileno=int(name))
-                try:
-                    if (
-                        found.family in (socket.AF_INET, socket.AF_INET6)
-                        and found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
-                        and found.getsockname()[1] == port
-                    ):
-                        yield found
-                finally:
-                    found.detach()
+            # It may be no socket, or closed meanwhile.
+            with contextlib.suppress(OSError), _borrowed(int(name)) as found:
+                if (
+                    found.family in (socket.AF_INET, socket.AF_INET6)
+                    and found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+                    and found.getsockname()[1] == port
+                ):
+                    yield found
+
+
+@contextlib.contextmanager
+def _borrowed(descriptor: int) -> Iterator[socket.socket]:
+    found = socket.socket(fileno=descriptor)
+    try:
+        yield found
+    finally:
+        found.detach()
