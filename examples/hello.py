@@ -17,6 +17,6 @@ def greet(ctx: Context, name: str) -> str:
 
 
 if __name__ == "__main__":
-    with Client() as client:  # finds the nodes in ./cluster.yaml
+    with Client(timeout=60) as client:  # finds the nodes in ./cluster.yaml
         client.apply_job("examples/hello", handler=greet, every="5s", args={"name": "world"})
     worker.run()

@@ -123,9 +123,10 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
     try:
         until("Tocsin is installed", lambda: "Successfully installed" in shells[0].text(), *shells)
         assert not (tree / ".venv/bin/pytest").exists(), "the developers' tools are not installed"
-        until("the cluster is healthy", lambda: is_healthy(tree), *shells)
-        shells.append(worker := Shell(tree, "2", work))
+        shells.append(worker := Shell(tree, "2", work))  # too early, while the nodes start
         until("a run prints", lambda: "hello, world" in worker.text(), *shells)
+        until("a node leads", lambda: " leads " in shells[0].text(), *shells)
+        until("the cluster is healthy", lambda: is_healthy(tree), *shells)
 
         old = leader_pid(tree)
         shells.append(third := Shell(tree, "3", [line.replace("PID", old) for line in kill]))
