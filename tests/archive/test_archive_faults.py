@@ -6,6 +6,7 @@ import json
 import resource
 import shutil
 import signal
+import sys
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -21,7 +22,7 @@ from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli.doctor import _print
 from tocsin.cli.doctor._archive import archives
 from tocsin.diagnostics import ArchiveStatus
-from tocsin_node.archive import archive, feed, processes, upkeep
+from tocsin_node.archive import archive, feed, processes, reading, upkeep
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable, decode_run
 from tocsin_node.config._sections import ArchiveConfig
@@ -311,3 +312,23 @@ def test_doctor_suggests_an_archive_and_warns_of_gaps_and_nodes_without_one(caps
     assert check(replace(on, size_bytes=18 << 20, max_size_bytes=20 << 20))[0].level == "ok"
     _print(check(off, off), wide=False)
     assert "archive: {enabled: true}" in capsys.readouterr().out
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the CPU time of another process")
+async def test_a_process_that_is_slow_but_computes_raises_no_alarm(tmp_path, monkeypatch):
+    """As on a busy host, where a process can take half a minute to start."""
+    monkeypatch.setattr(archive, "STALLED_MS", 3_000)
+    monkeypatch.setattr(processes, "LOOK_EVERY_S", 0.1)
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+    config = api.config(tmp_path, 1, more=ON)
+    async with api.running(config) as cluster, working(addresses(cluster)) as (_, execute):
+        group = cluster.servers[await cluster.leader()].group
+        results = await execute(1)
+        await until(lambda: holds(group, results))
+        slow = asyncio.ensure_future(group.archive.change(reading.query, endless, (), 45))
+        await execute(1)
+        await until(lambda: group.archive.lag_ms > 4_000)
+        assert alarm(group) == ""
+        with frozen(group):
+            await until(lambda: "does not respond" in alarm(group))
+        slow.cancel()

@@ -143,3 +143,27 @@ asyncio.run(main())
             assert next(cause for lag, cause in ticks if float(lag) > 0.5) == "host"
         finally:
             process.kill()
+
+
+def test_the_stalls_of_a_busy_host_share_one_line_a_minute(caplog):
+    monitor, total = LoopMonitor(lambda: 0), Usage(0, 0, 0, 0)
+
+    def tick(wall, cpu=0.0, runnable=0.0):
+        nonlocal total
+        before, total = (
+            total,
+            Usage(*map(sum, zip(total, Usage(wall, cpu, runnable, 0), strict=True))),
+        )
+        monitor._stacks["some.function"] += 1
+        monitor._report(before, total)
+
+    for waited in [0.25, 2.0, *[0.5] * 48]:
+        tick(0.0501 + waited, runnable=waited)
+    tick(0.5501, cpu=0.5)
+    for _ in range(4_000):
+        tick(0.05)
+    assert caplog.messages == [
+        "event loop stalled for 250 ms (cause: host; the machine is busy or was frozen)",
+        "event loop stalled for 500 ms (cause: cpu; CPU used: 500 ms) in some.function",
+        "event loop stalled for 2000 ms (cause: host; the longest of 49 stalls in the last minute)",
+    ]

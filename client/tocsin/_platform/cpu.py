@@ -1,4 +1,4 @@
-"""How much processor time this process has used, and has waited for."""
+"""How much processor time a process has used, and has waited for."""
 
 from __future__ import annotations
 
@@ -16,6 +16,15 @@ def used_s() -> float:
 def thread_used_s() -> float:
     """CPU time of the calling thread."""
     return time.thread_time()
+
+
+def ticks_of(pid: int) -> int:
+    """CPU time of another process, in the kernel's ticks. It is 0 without /proc."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            return sum(map(int, file.read(4096).rpartition(b")")[2].split()[11:13]))
+    except OSError:
+        return 0
 
 
 @contextlib.contextmanager

@@ -59,8 +59,8 @@ class Archive:
         self._replica, self._node_id = replica, node_id
         self._feed = feed.Feed(replica)
         folder = replica.config.archive_dir(node_id)
-        self._background: Runner = Pool(folder, count=1, niceness=NICENESS)
-        self._prompt: Runner = Pool(folder, count=PROMPT_PROCESSES)
+        self._background: Runner = Pool(folder, count=1, niceness=NICENESS, on_work=self._advance)
+        self._prompt: Runner = Pool(folder, count=PROMPT_PROCESSES, on_work=self._advance)
         self._task: asyncio.Task[None] | None = None
         self._written = asyncio.Condition()
         self._wanted = asyncio.Event()  # somebody waits for the buffered entries
@@ -69,7 +69,7 @@ class Archive:
         self._overdue_index = 0  # a flush has waited in vain for the entries up to this one
         self._problem = ""
         self._lost_since_ms: int | None = None  # where a deleted file's unbroken history began
-        self._progress_ms = 0  # elapsed time of the last write
+        self._progress_ms = 0  # elapsed time of the last write, or of work towards the next
         replica.alarms.add("archive", self._alarms)
         if replica.config.archive.enabled:
             replica.subscribe(self._feed.on_changes)
@@ -243,6 +243,10 @@ class Archive:
         count = max(1, sum(1 for _ in takewhile(lambda size: size <= BATCH_BYTES, sizes)))
         await self.write_entries(list(islice(entries, count)))
         self._feed.remove(count)
+        self._advance()
+
+    def _advance(self) -> None:
+        """A process that computes is not stuck, even if a busy host gives it little time."""
         self._progress_ms = self._replica.clock.elapsed_ms()
 
     def _alarms(self) -> Iterator[str]:

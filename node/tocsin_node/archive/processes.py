@@ -10,12 +10,14 @@ from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
+from tocsin._platform import cpu
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable
 from tocsin_node.runtime.threads import in_own_thread
 
 CALL_TIMEOUT_S = 60.0  # a process that takes longer is killed
 GROW_AFTER_S = 0.2  # a call that waits this long starts another process
+LOOK_EVERY_S = 2.0  # whether the process of a long call still uses CPU time
 
 _T = TypeVar("_T")
 
@@ -41,9 +43,21 @@ class Inline:
 
 
 class Pool:
-    """Up to `count` processes, each of which runs one call at a time."""
+    """Up to `count` processes, each of which runs one call at a time.
 
-    def __init__(self, folder: Path, *, count: int, niceness: int = 0) -> None:
+    Args:
+        on_work: called repeatedly during a long call, as long as its process computes.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        count: int,
+        niceness: int = 0,
+        on_work: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._on_work = on_work
         self._children = [_Child(folder, niceness) for _ in range(count)]
         self._idle: asyncio.LifoQueue[_Child] = asyncio.LifoQueue()
         self._unused = self._children[1:]
@@ -76,12 +90,22 @@ class Pool:
 
     def _send(self, child: _Child, *request: object) -> asyncio.Future[object]:
         """The child stays busy until it answers, even if the caller has given up."""
-        watchdog = asyncio.get_running_loop().call_later(CALL_TIMEOUT_S, child.kill)
+        loop = asyncio.get_running_loop()
+
+        def look(earlier: int | None) -> None:
+            nonlocal looking
+            ticks = child.cpu_ticks()
+            if earlier not in (None, ticks):
+                self._on_work()
+            looking = loop.call_later(LOOK_EVERY_S, look, ticks)
 
         def release(_: object) -> None:
             watchdog.cancel()
+            looking.cancel()
             self._idle.put_nowait(child)
 
+        watchdog = loop.call_later(CALL_TIMEOUT_S, child.kill)
+        looking = loop.call_later(LOOK_EVERY_S, look, None)
         answer = in_own_thread(lambda: child.call(*request))
         answer.add_done_callback(release)
         return answer
@@ -111,6 +135,9 @@ class _Child:
         except (EOFError, OSError) as error:
             self.reap()
             return Unavailable(f"its process failed: {str(error) or 'it ended without an answer'}")
+
+    def cpu_ticks(self) -> int:
+        return cpu.ticks_of(running[0].pid) if (running := self._running) else 0
 
     def kill(self) -> None:
         if running := self._running:

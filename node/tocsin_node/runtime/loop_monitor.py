@@ -9,6 +9,7 @@ import asyncio
 import enum
 import gc
 import logging
+import math
 import sys
 import threading
 import traceback
@@ -21,6 +22,7 @@ from tocsin._platform import cpu
 
 TICK_S = 0.05
 STALL_S = 0.2  # lag from which a warning is logged
+SUMMARY_S = 60.0  # stalls that the host causes get one line in this time
 SAMPLE_S = 0.1
 BUSY_OVER_S = 2.0  # the time constant of the average in `LoopMonitor.busy`
 FRAMES_LOGGED = 6
@@ -74,6 +76,8 @@ class LoopMonitor:
         self._tick_s = self._elapsed_ms() / 1_000
         self._sampler = self._tick_s, 0.0  # when it last ran, and its total delay until then
         self._stacks: Counter[str] = Counter()  # sampled since the last tick
+        self._host_lags_s: list[float] = []  # the host's stalls that wait for their summary
+        self._summary_s = -math.inf  # when the host's stalls may be logged again
 
     async def run(self) -> None:
         """Runs until cancelled."""
@@ -110,6 +114,9 @@ class LoopMonitor:
         self.busy = busy_s / (BUSY_OVER_S + used.wall)
         if lag_s >= STALL_S:
             cause = used.cause()
+        if cause is StallCause.HOST:
+            self._host_lags_s.append(lag_s)
+        elif cause is not None:
             stacks = self._stacks.copy().most_common(1)
             log.warning(
                 "event loop stalled for %d ms (cause: %s; CPU used: %d ms)%s",
@@ -118,8 +125,21 @@ class LoopMonitor:
                 used.cpu * 1_000,
                 f" in {stacks[0][0]}" if stacks else "",
             )
+        if self._host_lags_s and now.wall >= self._summary_s:
+            self._summarize_host_stalls(now.wall)
         if self._observe is not None:
             self._observe(lag_s, cause)
+
+    def _summarize_host_stalls(self, now_s: float) -> None:
+        lags_s, self._host_lags_s = self._host_lags_s, []
+        self._summary_s = now_s + SUMMARY_S
+        log.warning(
+            "event loop stalled for %d ms (cause: host; %s)",
+            max(lags_s) * 1_000,
+            f"the longest of {len(lags_s)} stalls in the last minute"
+            if len(lags_s) > 1
+            else "the machine is busy or was frozen",
+        )
 
     def _sample(self, thread_id: int, stop: threading.Event) -> None:
         while not stop.wait(SAMPLE_S):
