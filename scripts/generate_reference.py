@@ -42,6 +42,7 @@ VARIABLES = {
     "TOCSIN_CREDENTIALS": "The default for `--credentials`.",
     "TOCSIN_ENDPOINTS": "The default for `--endpoints`.",
     "TOCSIN_WEB_URLS": "URLs for run logs, separated by commas, in place of the nodes' own.",
+    "TOCSIN_HEALTH_PORT": "The default for a worker's `--health-port`.",
     "TOCSIN_DEBUG": "Any non-empty value makes a failed command also print its Python traceback.",
 }
 

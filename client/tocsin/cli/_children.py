@@ -16,6 +16,15 @@ from collections import deque
 from tocsin.cli import _output, main
 
 LINES_KEPT = 20
+# Settings meant for a deployment, which must not redirect a child or make children share a port.
+FOREIGN = (
+    "TOCSIN_ENDPOINTS",
+    "TOCSIN_CREDENTIALS",
+    "TOCSIN_DATA_DIR",
+    "TOCSIN_WEB_URLS",
+    "TOCSIN_HEALTH_PORT",
+    "TOCSIN_LOG_FORMAT",
+)
 
 
 class Child:
@@ -26,11 +35,9 @@ class Child:
         self.ready = threading.Event()
         self._verbose = verbose
         self._hidden: deque[str] = deque(maxlen=LINES_KEPT)
-        # Settings meant for another cluster must not redirect this one's data or workers.
-        foreign = ("TOCSIN_ENDPOINTS", "TOCSIN_CREDENTIALS", "TOCSIN_DATA_DIR", "TOCSIN_WEB_URLS")
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-u", "-m", __name__, *arguments],
-            env={key: value for key, value in os.environ.items() if key not in foreign},
+            env={key: value for key, value in os.environ.items() if key not in FOREIGN},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -14,7 +15,11 @@ from tocsin.cli import _complete
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, labels_callback
 
+if TYPE_CHECKING:
+    from tocsin.worker import Worker
+
 _F = TypeVar("_F", bound=Callable[..., Any])
+_GIVEN = "tocsin.serving_options"  # the key of their values in `Context.meta`
 
 secrets_dir_option = click.option(
     "--secrets-dir",
@@ -56,8 +61,41 @@ def host_options(command: _F) -> _F:
     return host(labels(command))
 
 
+def serving_options(command: _F) -> _F:
+    """Adds the options that every worker has. `run_worker` applies them."""
+    option = functools.partial(click.option, expose_value=False, callback=_keep)
+    for add in (
+        option(
+            "--health-port",
+            metavar="[ADDRESS:]PORT",
+            help="Answer /livez and /readyz on this port, of loopback unless an address is given.  "
+            "[default: $TOCSIN_HEALTH_PORT]",
+        ),
+    ):
+        command = add(command)
+    return command
+
+
+def _keep(context: click.Context, option: click.Parameter, value: Any) -> None:
+    if value is not None:
+        from tocsin.worker._settings import PARSERS  # noqa: PLC0415 - needs grpc
+
+        try:
+            PARSERS[str(option.name)](value)
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from None
+        context.meta.setdefault(_GIVEN, {})[option.name] = value
+
+
+def run_worker(worker: Worker) -> None:
+    """Runs a worker, with the `serving_options` of the current command."""
+    for name, value in click.get_current_context().meta.get(_GIVEN, {}).items():
+        setattr(worker, name, value)
+    worker.run()
+
+
 def worker_options(default_queue: str, slots_help: str) -> Callable[[_F], _F]:
-    """Adds --queue, --slots and --id."""
+    """Adds --queue, --slots, --id and the `serving_options`."""
     queues = click.option(
         "--queue",
         "queues",
@@ -79,7 +117,7 @@ def worker_options(default_queue: str, slots_help: str) -> Callable[[_F], _F]:
         callback=encodable,
         help="Worker name, shown in listings.  [default: host and process id]",
     )
-    return lambda command: queues(slots(worker_id(command)))
+    return lambda command: queues(slots(worker_id(serving_options(command))))
 
 
 def encodable(context: click.Context, option: click.Parameter, value: Any) -> Any:

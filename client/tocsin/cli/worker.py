@@ -28,6 +28,7 @@ from tocsin.cli._worker_options import (
     encodable,
     host_options,
     max_stuck_option,
+    run_worker,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -113,7 +114,7 @@ def shell(settings: Settings, /, max_stuck: int | None, **options: Any) -> None:
     check_target(settings)
     reap_orphans()
     runner.max_stuck = max_stuck
-    runner.run()
+    run_worker(runner)
 
 
 worker.add_command(celery)

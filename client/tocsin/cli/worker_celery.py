@@ -8,7 +8,13 @@ import click
 
 from tocsin.cli._files import BadInput
 from tocsin.cli._options import Settings, cluster_options, pass_settings
-from tocsin.cli._worker_options import check_target, max_stuck_option, start_logging, worker_options
+from tocsin.cli._worker_options import (
+    check_target,
+    max_stuck_option,
+    run_worker,
+    start_logging,
+    worker_options,
+)
 
 
 @click.command(short_help="Send tasks to a Celery application's broker.")
@@ -40,4 +46,4 @@ def celery(settings: Settings, /, app: str, max_stuck: int | None, **options: An
     start_logging()
     check_target(settings)
     runner.max_stuck = max_stuck
-    runner.run()
+    run_worker(runner)

@@ -20,6 +20,7 @@ from tocsin.cli._worker_options import (
     check_target,
     destinations_dir_option,
     host_options,
+    run_worker,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -121,7 +122,7 @@ def http_(settings: Settings, /, **options: Any) -> None:
     arguments |= {key: options[key] for key in ("host", "labels", "reuse_connections")}
     start_logging()
     check_target(settings)
-    create_http_worker(settings.target, **arguments).run()
+    run_worker(create_http_worker(settings.target, **arguments))
 
 
 def _worker_arguments(settings: Settings, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -242,7 +243,7 @@ def notify(settings: Settings, /, **options: Any) -> None:
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     reap_orphans()
-    sender.run()
+    run_worker(sender)
 
 
 def _secrets(files: Mapping[str, str]) -> dict[str, str]:

@@ -14,7 +14,13 @@ from tocsin._extras import install_hint
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._values import DURATION
-from tocsin.cli._worker_options import check_target, max_stuck_option, start_logging, worker_options
+from tocsin.cli._worker_options import (
+    check_target,
+    max_stuck_option,
+    run_worker,
+    start_logging,
+    worker_options,
+)
 
 if TYPE_CHECKING:
     from tocsin.workers.kubernetes_queues import Placement
@@ -120,7 +126,7 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
         worker.max_stuck = options["max_stuck"]
         api = pods.Api(connection, placements[worker.queues[0]].namespace)
         with pods.stopping_if_refused(api, worker.abort):
-            worker.run()
+            run_worker(worker)
 
 
 def _placements(options: dict[str, Any]) -> dict[str, Placement]:

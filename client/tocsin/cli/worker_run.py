@@ -14,7 +14,14 @@ from tocsin.cli import _complete
 from tocsin.cli._grants import grant
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
-from tocsin.cli._worker_options import encodable, host_options, max_stuck_option, secrets_dir_option
+from tocsin.cli._worker_options import (
+    encodable,
+    host_options,
+    max_stuck_option,
+    run_worker,
+    secrets_dir_option,
+    serving_options,
+)
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -56,6 +63,7 @@ def _memory_limit(context: click.Context, option: click.Parameter, value: str | 
     help="Drain and exit when the process uses more memory than this, such as 512MiB.",
 )
 @max_stuck_option
+@serving_options
 @click.option(
     "--capture-printing/--no-capture-printing",
     default=None,
@@ -105,7 +113,7 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
         _sync_to_dev_node(worker, settings)
         click.echo(f"{reference} ready: queues {', '.join(worker.queues)}")
     spans.export_if_configured()
-    worker.run()
+    run_worker(worker)
 
 
 def _load(reference: str) -> Worker:

@@ -34,7 +34,16 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
-from tocsin.worker import _decorators, _exit, _logging, _process, _signals, _variables
+from tocsin.worker import (
+    _decorators,
+    _exit,
+    _health,
+    _logging,
+    _process,
+    _settings,
+    _signals,
+    _variables,
+)
 from tocsin.worker._application import Application
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
@@ -107,6 +116,8 @@ class Worker(Application):
         max_stuck: Drain when this many slots, or all of them, are stuck: their handlers still run
             10 seconds after the cluster gave up their attempts. At least 1.
         secrets_dir: The folder in which `Context.secret` reads `<namespace>/<name>`.
+        health_port: Answer `/livez` and `/readyz` on this port of loopback, or at an address such
+            as `"0.0.0.0:8080"`. Default: `TOCSIN_HEALTH_PORT`, or else no port.
 
     Raises:
         ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
@@ -142,12 +153,15 @@ class Worker(Application):
         job_defaults: Mapping[str, Any] | None = None,
         capture_printing: bool | None = None,
         max_stuck: int | None = None,
+        health_port: int | str | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         Lifetime(max_runs, max_memory, max_stuck)  # built only to validate the limits
+        _settings.parsed("health_port", health_port)
+        self.health_port = health_port
         self.max_stuck = max_stuck
         self.max_runs = max_runs
         self.max_memory = max_memory
@@ -362,23 +376,22 @@ class Worker(Application):
         Raises:
             ApiError: The cluster rejected the worker.
             RuntimeError: The worker has no handlers, or is already running.
-            SystemExit: The endpoints, credentials or `secrets_dir` are unusable. The error is
+            SystemExit: The endpoints, credentials or another setting are unusable. The error is
                 printed, and the exit code is 2.
         """
+        returned = threading.Event()
         try:
             require_real_threads()
             resolve(self.endpoints, self.credentials)
             self._secrets()
+            _logging.print_by_default()
+            if threading.current_thread() is threading.main_thread():
+                self._returned = returned
+            with self._collector.running():
+                asyncio.run(self._run())
         except ConfigError as error:
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
-        _logging.print_by_default()
-        returned = threading.Event()
-        if threading.current_thread() is threading.main_thread():
-            self._returned = returned
-        try:
-            with self._collector.running():
-                asyncio.run(self._run())
         finally:
             self._returned = None
             returned.set()
@@ -393,10 +406,16 @@ class Worker(Application):
 
         Raises:
             ApiError: The cluster rejected the worker.
-            ConfigError: The endpoints, credentials or `secrets_dir` are unusable.
+            ConfigError: The endpoints, credentials or another setting are unusable.
             RuntimeError: The worker has no handlers, or is already running.
         """
         require_real_threads()
+        self._check_startable()
+        address = _settings.effective("health_port", self.health_port)
+        with _health.serving(address, lambda: [(self._session, self.slots)]):
+            await self._serve(stop)
+
+    async def _serve(self, stop: asyncio.Event | None) -> None:
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Router(nodes(), pings_rarely=True), log_urls), FLUSH_S
         session = self._open(lambda: Router(nodes(), pings_rarely=True), logs=logs)
@@ -439,6 +458,17 @@ class Worker(Application):
         if self._session is not None:
             self._session.abort()
 
+    def _check_startable(self) -> None:
+        if self._session is not None:
+            raise RuntimeError("this worker is already running")
+        if not self._handlers:
+            raise RuntimeError("this worker has no handlers: add one before starting it")
+        if _process.importing.is_set():
+            raise RuntimeError(
+                "a handler's process imports this program: start the worker under "
+                "`if __name__ == '__main__':`"
+            )
+
     def _open(
         self,
         pool: Callable[[], Router],
@@ -450,15 +480,7 @@ class Worker(Application):
 
         Async handlers will run on the event loop that calls this method.
         """
-        if self._session is not None:
-            raise RuntimeError("this worker is already running")
-        if not self._handlers:
-            raise RuntimeError("this worker has no handlers: add one before starting it")
-        if _process.importing.is_set():
-            raise RuntimeError(
-                "a handler's process imports this program: start the worker under "
-                "`if __name__ == '__main__':`"
-            )
+        self._check_startable()
         for handler in self._handlers.values():
             handler.check_importable()
         if any(handler.in_process for handler in self._handlers.values()):

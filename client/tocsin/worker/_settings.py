@@ -1,0 +1,38 @@
+"""The settings of a worker that can also come from the environment."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from tocsin.errors import ConfigError
+from tocsin.worker import _health
+
+# By the name of `Worker`'s argument, the function that parses its value or raises ValueError.
+PARSERS: Mapping[str, Callable[[Any], Any]] = {
+    "health_port": _health.address,
+}
+
+
+def parsed(name: str, value: object) -> Any:
+    """Parses an argument's value, unless it is None. Raises ValueError."""
+    try:
+        return None if value is None else PARSERS[name](value)
+    except ValueError as error:
+        raise ValueError(f"{name} is {value!r}: {error}") from None
+
+
+def effective(name: str, value: object) -> Any:
+    """Parses an argument's value, or else the variable `TOCSIN_<NAME>`. None if neither is set.
+
+    Raises:
+        ConfigError: The variable is invalid.
+    """
+    variable = f"TOCSIN_{name.upper()}"
+    if value is not None or not (text := os.environ.get(variable)):
+        return parsed(name, value)
+    try:
+        return PARSERS[name](text)
+    except ValueError as error:
+        raise ConfigError(f"{variable} is {text[:100]!r}: {error}") from None
