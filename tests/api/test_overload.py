@@ -9,7 +9,8 @@ import pytest
 from tests.support.access import secured
 from tests.support.api import config, refusal, running, until
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.service import call_queue, runs
+from tocsin_node.service import call_queue
+from tocsin_node.service.runs import watches
 
 
 @pytest.fixture
@@ -17,7 +18,7 @@ async def teams(tmp_path, monkeypatch):
     monkeypatch.setattr(call_queue, "RUNNING_MAX", 2)
     monkeypatch.setattr(call_queue, "RUNNING_EACH_MAX", 1)
     monkeypatch.setattr(call_queue, "QUEUED_MAX", 8)
-    monkeypatch.setattr(runs, "WATCHES_MAX", 8)
+    monkeypatch.setattr(watches, "WATCHES_MAX", 8)
     async with secured(config(tmp_path, secured=True)) as found:
         found.red, found.blue = await found.user("editor:red"), await found.user("editor:blue")
         await found.red.create("red/job")
@@ -206,7 +207,7 @@ async def test_a_quota_bounds_watches(teams):
 
 
 async def test_without_access_control_watches_are_shared_by_their_parent(tmp_path, monkeypatch):
-    monkeypatch.setattr(runs, "WATCHES_MAX", 4)
+    monkeypatch.setattr(watches, "WATCHES_MAX", 4)
     async with running(config(tmp_path)) as cluster:
         held = []
 

@@ -14,7 +14,7 @@ from unittest import mock
 from tests.raft_sim.loop import Handle, Process
 from tocsin_node.leader.dispatch.ready import Offer
 from tocsin_node.leader.dispatch.sessions import Session
-from tocsin_node.service.runs import _Watch
+from tocsin_node.service.runs.watches import _Watch
 
 START_MS = 1_798_761_600_000  # 2027-01-01T00:00:00Z
 

@@ -13,7 +13,7 @@ import pytest
 from tests.support.api import DEADLINE_S, Stubs, config, create, refusal, rid, running
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.core.store import feed
-from tocsin_node.service import runs as runs_module
+from tocsin_node.service.runs import watches
 
 
 async def trigger(stubs: Stubs, name: str, request_id: str) -> run_pb2.Run:
@@ -210,8 +210,8 @@ async def test_every_frame_of_a_long_watch_can_be_resumed_from(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recent_max: int
 ) -> None:
     """Small pieces and frames, cut inside entries and between them: nothing is lost at any cut."""
-    monkeypatch.setattr(runs_module, "FRAME_RUNS", 2)
-    monkeypatch.setattr(runs_module, "PIECE_RUNS", 5)
+    monkeypatch.setattr(watches, "FRAME_RUNS", 2)
+    monkeypatch.setattr(watches, "PIECE_RUNS", 5)
     monkeypatch.setattr(feed, "RECENT_MAX", recent_max)
     async with running(config(tmp_path)) as cluster:
         stubs = cluster.stubs["n1"]
@@ -241,7 +241,7 @@ async def test_every_frame_of_a_long_watch_can_be_resumed_from(
 async def test_a_silent_watch_shows_that_it_lives(
     one: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runs_module, "HEARTBEAT_MS", 50)
+    monkeypatch.setattr(watches, "HEARTBEAT_MS", 50)
     frames = watch(one)
     await until_caught_up(frames)
     async with asyncio.timeout(DEADLINE_S):
@@ -254,7 +254,7 @@ async def test_a_silent_watch_shows_that_it_lives(
 async def test_a_watch_of_other_runs_shows_that_it_lives(
     one: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runs_module, "HEARTBEAT_MS", 50)
+    monkeypatch.setattr(watches, "HEARTBEAT_MS", 50)
     await create(one)
     frames = watch(one, parent="elsewhere")
     await until_caught_up(frames)

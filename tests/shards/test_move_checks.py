@@ -15,7 +15,7 @@ from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.sharding import ShardState
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.service._pages import Slice
-from tocsin_node.service.runs import RunService
+from tocsin_node.service.runs.reads import RunReads
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.spanning import export
 
@@ -147,7 +147,7 @@ async def test_an_export_continues_if_its_run_moves_away_during_a_pause(tmp_path
 
 @pytest.mark.parametrize("parent", ["", "a"])
 async def test_a_read_that_misses_a_moved_record_is_repeated(tmp_path, monkeypatch, parent):
-    real, hooks = RunService.ListRuns, []
+    real, hooks = RunReads.ListRuns, []
 
     async def list_runs(self, request, context):
         if hooks and "a/job" in self._replica.state.jobs:
@@ -155,7 +155,7 @@ async def test_a_read_that_misses_a_moved_record_is_repeated(tmp_path, monkeypat
             self._replica.state.jobs["a/job"]
         return await real(self, request, context)
 
-    monkeypatch.setattr(RunService, "ListRuns", list_runs)
+    monkeypatch.setattr(RunReads, "ListRuns", list_runs)
     async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
         names = await with_finished_runs(cluster, client)
         hooks.append(lambda: move(client, "a", 1))

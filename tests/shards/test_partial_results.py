@@ -13,7 +13,7 @@ from tocsin import Client, Worker
 from tocsin.errors import ApiError
 from tocsin.shards import allow_partial
 from tocsin_node.config import parse
-from tocsin_node.service.runs import TIME_BASE
+from tocsin_node.service.runs.watches import TIME_BASE
 
 
 @pytest.fixture

@@ -11,14 +11,15 @@ from tests.support.shards import sharded
 from tests.support.spanning import PLACES, Watch, fill, job, move, spread, user
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.v1.run_pb2 import RUN_STATE_CANCELLED
-from tocsin_node.service import _export, runs
-from tocsin_node.service.runs import TIME_BASE
+from tocsin_node.service import _export
+from tocsin_node.service.runs import watches
+from tocsin_node.service.runs.watches import TIME_BASE
 from tocsin_node.shards.spanning import ticks, timeline, watch
 
 
 @pytest.fixture(autouse=True)
 def quick_heartbeats(monkeypatch):
-    monkeypatch.setattr(runs, "HEARTBEAT_MS", 40)
+    monkeypatch.setattr(watches, "HEARTBEAT_MS", 40)
     monkeypatch.setattr(watch, "HEARTBEAT_MS", 40)
     monkeypatch.setattr(ticks, "IDLE_MS", 20)
     monkeypatch.setattr(timeline, "WINDOW_MS", 5)

@@ -116,4 +116,4 @@ async def test_a_watch_resumes_and_ends_with_its_connection(site):
                 if data["caughtUp"]:
                     break
         assert names == [run]
-    await until(lambda: not site.teams.server._services.runs._watches)
+    await until(lambda: not site.teams.server._services.runs.watches._watches)

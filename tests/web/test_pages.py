@@ -11,8 +11,8 @@ import pytest
 from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Every, Job, Notify, Permanent, Worker
-from tocsin_node.service import runs
 from tocsin_node.service._filters import run_filter
+from tocsin_node.service.runs import reads
 from tocsin_node.web.pages import frame
 
 LISTS = (
@@ -151,7 +151,7 @@ async def test_runs_are_listed_by_a_node_that_cannot_filter_deliveries(web, monk
     def old(text, faults, **options):
         return run_filter(text.replace("delivery=", "unknown="), faults, **options)
 
-    monkeypatch.setattr(runs, "run_filter", old)
+    monkeypatch.setattr(reads, "run_filter", old)
     assert "red/report" in await text_of(web, "/runs")
 
 

@@ -23,7 +23,7 @@ from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.queues import QueueService, Sharing
 from tocsin_node.service.run_logs import LogService
-from tocsin_node.service.runs import RunService
+from tocsin_node.service.runs.service import RunService
 from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
@@ -63,7 +63,7 @@ class Services:
         self.stalls = Stalls(
             replica,
             slices,
-            self.runs.sweeps,
+            self.runs.changes.sweeps,
             dispatcher.serving,
             names=lambda: self.jobs.names(),  # noqa: PLW0108 - the job service is created next
         )
@@ -73,7 +73,7 @@ class Services:
             group.zones,
             queue,
             self.stalls,
-            get_run=self.runs.read,
+            get_run=self.runs.reads.read,
             open_archive=open_archive,
             proposer=dispatcher,
             waits_for=dispatcher.explain,

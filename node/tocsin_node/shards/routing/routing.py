@@ -24,7 +24,7 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CALL_TIMEOUT_S, CallContext
 from tocsin_node.service.methods import Method, Scope
-from tocsin_node.service.runs import HEARTBEAT_MS, TIME_BASE
+from tocsin_node.service.runs.watches import HEARTBEAT_MS, TIME_BASE
 from tocsin_node.shards.procedures import Peers, Procedures
 from tocsin_node.shards.routing import errors, subjects
 from tocsin_node.shards.routing.checks import OwnershipChecks

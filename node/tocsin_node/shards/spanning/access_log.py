@@ -21,7 +21,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access.service import AccessService
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.runs import TIME_BASE
+from tocsin_node.service.runs.watches import TIME_BASE
 from tocsin_node.shards.spanning.feeds import read_settled
 from tocsin_node.shards.spanning.pages import changed, fitting
 from tocsin_node.shards.spanning.span import Reply, Span

@@ -26,7 +26,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._apply import JOBS_MAX
 from tocsin_node.service.jobs._triggers import TRIGGERS_MAX
 from tocsin_node.service.methods import Method
-from tocsin_node.service.runs import run_names
+from tocsin_node.service.runs.changes import run_names
 from tocsin_node.shards.routing import errors
 from tocsin_node.shards.routing.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MIN_S, Routing
 from tocsin_node.shards.spanning.parts import response_type

@@ -27,7 +27,7 @@ from tocsin_node.service._pages import CHECK_EVERY, Slices
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import export as archived
-from tocsin_node.service.runs import RunService
+from tocsin_node.service.runs.reads import RunReads
 from tocsin_node.shards.spanning import tokens
 from tocsin_node.shards.spanning.feeds import read_settled
 from tocsin_node.shards.spanning.pages import changed, fitting, share, shortest_reach
@@ -114,7 +114,7 @@ def _limit(replies: dict[int, Reply]) -> Key:
 class ShardExport:
     """Reads this shard's finished runs in the order across shards."""
 
-    def __init__(self, replica: Replica, slices: Slices, runs: RunService) -> None:
+    def __init__(self, replica: Replica, slices: Slices, runs: RunReads) -> None:
         self._replica = replica
         self._slices = slices
         self._runs = runs

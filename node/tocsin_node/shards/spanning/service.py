@@ -161,7 +161,7 @@ class Spanning:
         node.procedures.add(everywhere.HAS_HOST, functools.partial(everywhere.has_host, node))
         replica, runs, ticks = node.replica, services.runs, Ticks(node)
         self.close = ticks.close
-        runs.watch_by_time = watch.ShardWatches(node, runs, ticks).frames
+        runs.watches.watch_by_time = watch.ShardWatches(node, runs.watches, ticks).frames
         parts = Parts(
             replica, node.procedures, guard, queue, ticks=ticks, forget_scans=services.forget_scans
         )
@@ -172,7 +172,7 @@ class Spanning:
             "JobService/ApplyJobs": self._recall_jobs,
             "RunService/CancelRuns": functools.partial(self._own_sweep, runs.CancelRuns),
             "RunService/RetryRuns": functools.partial(self._own_sweep, runs.RetryRuns),
-            "RunService/ExportRuns": export.ShardExport(replica, services.slices, runs).read,
+            "RunService/ExportRuns": export.ShardExport(replica, services.slices, runs.reads).read,
             "AccessService/ListAccessEvents": access_log.ShardLog(replica, services.access).read,
             "UsageService/ListUsage": self._own_usage,
             "QueueService/ListQueues": self._own_queues,
@@ -216,12 +216,12 @@ class Spanning:
         self, handler: Any, request: Any, context: CallContext, position: str | int | None
     ) -> Any:
         if position == unsplit.RECALL:
-            results = await self._services.runs.recall_named(request, context)
+            results = await self._services.runs.changes.recall_named(request, context)
             return run_pb2.CancelRunsResponse(results=results), list(range(len(results)))
         if position != everywhere.CHECK_ID:
             context = dataclasses.replace(context, accepted_ms=int(position or 0))
             return await handler(request, context), None
-        accepted_ms = await self._services.runs.check_sweep_id(request, context)
+        accepted_ms = await self._services.runs.changes.check_sweep_id(request, context)
         return run_pb2.CancelRunsResponse(), accepted_ms  # empty, so it also decodes as a retry's
 
     async def _own_usage(self, request: Any, context: CallContext, position: None) -> Any:

@@ -15,7 +15,7 @@ from tocsin_node.leader.stalls import kinds
 from tocsin_node.planning.forecast import MINUTE_MS
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.overview import _forecast, _summary
-from tocsin_node.service.runs import JOBS_LISTED_MAX
+from tocsin_node.service.runs.changes import JOBS_LISTED_MAX
 from tocsin_node.service.stalls import survey
 
 _M = TypeVar("_M", bound=Message)

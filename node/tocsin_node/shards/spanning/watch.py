@@ -17,7 +17,7 @@ from tocsin_node.core.movement import Step
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
-from tocsin_node.service.runs import HEARTBEAT_MS, TIME_BASE, RunService
+from tocsin_node.service.runs.watches import HEARTBEAT_MS, TIME_BASE, RunWatches
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedure
 from tocsin_node.shards.routing import errors
@@ -43,7 +43,7 @@ _Frames = AsyncGenerator[WatchRunsResponse, None]
 class ShardWatches:
     """Serves the watches of this shard that start from a time."""
 
-    def __init__(self, node: ShardNode, runs: RunService, ticks: Ticks) -> None:
+    def __init__(self, node: ShardNode, runs: RunWatches, ticks: Ticks) -> None:
         self._replica = node.replica
         self._runs = runs
         self._ticks = ticks

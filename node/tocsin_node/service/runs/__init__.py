@@ -1,0 +1,1 @@
+"""RunService: reading, changing and watching runs."""

@@ -1,0 +1,280 @@
+"""The RPCs that get, list and export runs."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+
+from tocsin.v1 import run_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Parent, RequestError, Violations
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Run, RunState, namespace_of
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.planning.causes import Sees
+from tocsin_node.replica import Replica
+from tocsin_node.service import _convert
+from tocsin_node.service._export import export_page
+from tocsin_node.service._filters import RunFilter, holds_run, run_filter
+from tocsin_node.service._pages import (
+    CHECK_EVERY,
+    Page,
+    Position,
+    Slices,
+    decode_token,
+    encode_token,
+)
+from tocsin_node.service._run_order import RunOrder
+from tocsin_node.service.access.caller import ALL, Role
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.history import export as archived_export
+from tocsin_node.service.history.runs import OpenArchive
+
+SMALL_PAYLOAD_BYTES = 4096
+
+_END: Position = (2**62, "")  # after the position of every run
+_WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
+
+
+class RunReads(ServiceBase):
+    """Reads runs from the local state, and from the archive if the request asks for that."""
+
+    def __init__(
+        self, replica: Replica, slices: Slices, dispatcher: Dispatcher, open_archive: OpenArchive
+    ) -> None:
+        super().__init__(replica)
+        self._by_creation = RunOrder(
+            replica, _position, lambda run: run.create_index, _created_after
+        )
+        self._slices = slices
+        self._dispatcher = dispatcher
+        self.open_archive = open_archive
+
+    async def GetRun(  # noqa: N802
+        self, request: run_pb2.GetRunRequest, context: CallContext
+    ) -> run_pb2.GetRunResponse:
+        faults = Violations()
+        name = admission.run_name(request.name, "name", faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        request.name = name
+        return run_pb2.GetRunResponse(run=await self.read(request, context))
+
+    async def read(self, request: run_pb2.GetRunRequest, context: CallContext) -> run_pb2.Run:
+        """Returns one run by its full name. Call it after the read barrier."""
+        name, sees = request.name, context.caller.sees
+        if request.with_archived:
+            archive = self.open_archive(context)
+            if (found := await archive.get(name)) is not archive.state.runs.get(name):
+                proto = archive.shown(found)
+                if request.with_payload:
+                    with archive.optional():
+                        proto.payload = await archive.payload(found)
+                return proto
+        run = self._replica.state.runs.get(name)
+        if run is None or self._is_hidden(name, context):
+            raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
+        proto = self.shown(run, sees)
+        blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
+        if blockage is not None and blockage.is_named:
+            proto.blocked_by = blockage.run
+        if request.with_payload:
+            proto.payload = self._replica.state.payload_of(run)
+        return proto
+
+    async def ListRuns(  # noqa: N802
+        self, request: run_pb2.ListRunsRequest, context: CallContext
+    ) -> run_pb2.ListRunsResponse:
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        wanted = admit_filter(request.filter, parent, context, faults)
+        size = admission.page_size(request.page_size, faults)
+        faults.refuse_if_any()
+        parent = context.caller.narrow(parent)
+        parameters = ("ListRuns", request.parent, request.filter)
+        position = decode_token(request.page_token, *parameters)
+        await self._fresh(request.stale_ok, context)
+        response = run_pb2.ListRunsResponse()
+        page, pace, last = Page(size), self._slices.begin(), None
+        state = self._replica.state
+        names = _own_names(state, parent, wanted)
+        if names is None and _may_have_arrivals(state):
+            await self._by_creation.update(pace)
+            earlier = self._by_creation.before(position or _END)
+            newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
+        else:
+            newest_first = _newest_first(
+                state, list(state.runs if names is None else names), position
+            )
+        for at, name in enumerate(newest_first):
+            if at % CHECK_EVERY == 0:
+                await pace.pause_if_expired()
+            run = state.runs.get(name)
+            if run is not None and is_wanted(state, run, parent, wanted):
+                proto = self.shown(run)
+                if request.with_small_payloads and len(run.payload or b"") <= SMALL_PAYLOAD_BYTES:
+                    proto.payload = run.payload or b""
+                if not page.takes(proto.ByteSize()):
+                    assert last is not None, "the first run always fits"
+                    response.next_page_token = encode_token(_position(last), *parameters)
+                    break
+                response.runs.append(proto)
+                last = run
+        if request.with_archived:
+            archive = self.open_archive(context)
+            if end := await archive.extend(response, parent, wanted, after=position, size=size):
+                response.next_page_token = encode_token(end, *parameters)
+        return response
+
+    async def ExportRuns(  # noqa: N802
+        self, request: run_pb2.ExportRunsRequest, context: CallContext
+    ) -> run_pb2.ExportRunsResponse:
+        parent, wanted, page = await self.admit_export(request, context)
+        if request.with_archived:
+            archive, after = self.open_archive(context), archived_export.decode(request)
+            found = await archived_export.read(archive, after, parent, wanted, page)
+            found.response.cursor = archived_export.encode(request, found.scanned)
+            return found.response
+        state, pace = self._replica.state, self._slices.begin()
+        return await export_page(state, request, parent, wanted, page=page, pace=pace)
+
+    async def admit_export(
+        self, request: run_pb2.ExportRunsRequest, context: CallContext
+    ) -> tuple[Parent, RunFilter, Page]:
+        """Validates an export request, and waits until the local state is current.
+
+        Returns the namespaces or job that the caller may export, the filter, and an empty page.
+        """
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        wanted = admit_filter(request.filter, parent, context, faults, is_export=True)
+        page = Page(admission.page_size(request.page_size, faults))
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        # An export must report runs that were evicted, which older schemas do not record.
+        self._replica.require_schema(schemas.EVICTION_MARKS)
+        self.refuse_undone(0)
+        return context.caller.narrow(parent), wanted, page
+
+    def shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
+        """Converts a run, adding why it waits and its progress, which only the leader knows."""
+        waits_for = self._dispatcher.explain(run, sees) if run.state in _WAITING else ""
+        progress = 0.0
+        if run.state is RunState.LEASED:
+            progress = self._dispatcher.progress.get(run.name, 0.0)
+        proto = _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
+        if run.state is RunState.PENDING and run.origin.is_deferred:
+            proto.deferred = run.ready_time_ms > self._replica.clock.now_ms()
+        return proto
+
+    def refuse_undone(self, revision: int) -> None:
+        """Raises RequestError if a watch that resumes at `revision` could miss changes.
+
+        That is so if the cluster was restored after that revision, or no longer keeps the changes
+        since then. It also raises while a restored cluster is not ready yet.
+        """
+        state, incarnation = self._replica.state, self._replica.engine.cluster_incarnation
+        if incarnation not in ("", state.incarnation):
+            raise RequestError("LEADER_NOT_READY", "the restored cluster is not ready yet; retry")
+        if state.restored is not None and 0 < revision < state.restored.index:
+            raise RequestError(
+                "REVISION_COMPACTED",
+                "the cluster was restored from a backup after this revision; list runs, then "
+                "watch from the new revision",
+                detail={"oldest_revision": str(state.restored.index)},
+            )
+        if 0 < revision < state.feed.dropped_revision:
+            # The watch may have missed changes to runs that have since been evicted.
+            raise RequestError(
+                "REVISION_COMPACTED",
+                "changes since this revision are no longer kept; list runs, then watch from the "
+                "new revision",
+                detail={"oldest_revision": str(state.feed.dropped_revision)},
+            )
+
+
+def admit_filter(
+    text: str, parent: Parent, context: CallContext, faults: Violations, *, is_export: bool = False
+) -> RunFilter:
+    """Parses the filter of a list, export or watch.
+
+    Only operators may see parameters and keys. A term about one raises PERMISSION_DENIED if the
+    caller is not an operator for any of the requested runs.
+    """
+
+    def operates(job: str) -> bool:
+        return context.caller.operates(job)  # The caller's roles can change during a watch.
+
+    wanted = run_filter(text, faults, is_export=is_export, operates=operates)
+    if (wanted.reads_params or wanted.key) and not faults.found:
+        caller, purpose = context.caller, f"to filter by a {'key' if wanted.key else 'parameter'}"
+        namespace = namespace_of(parent.job) if parent.job else parent.namespace
+        if namespace or not caller.scopes[Role.OPERATOR]:
+            caller.require(Role.OPERATOR, namespace or ALL, purpose)
+    return wanted
+
+
+def is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> bool:
+    return holds_run(state, parent, run) and wanted.matches(run, state.spec_of(run))
+
+
+def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:
+    """Returns the runs of the requested job or parent run, oldest first, from an index.
+
+    Returns None if no index fits the request, so that all runs must be scanned.
+    """
+    if wanted.parent:
+        return state.families.children.get(wanted.parent, ())
+    if wanted.key and parent.job:
+        return state.keyed.names(parent.job, wanted.key)
+    own = state.run_indexes.get(parent.job)
+    if not parent.job or (wanted.with_children and own is not None and own.children is not None):
+        return None  # Only `state.runs` has a job's runs and their children in one order.
+    return state.runs_by_job.get(parent.job, ())
+
+
+def _may_have_arrivals(state: State) -> bool:
+    """Whether runs may have moved here from another shard, and so be out of creation order.
+
+    A restore erases the record of past moves, so this is true for any restored shard.
+    """
+    is_restored = state.sharding.is_sharded and state.restored is not None
+    return state.moves.arrival is not None or is_restored
+
+
+def _position(run: Run) -> Position:
+    return run.create_time_ms, run.name
+
+
+def _created_after(state: State, index: int) -> list[str]:
+    names = list(state.runs)
+    return names[bisect_right(names, index, key=lambda name: state.runs[name].create_index) :]
+
+
+def _newest_first(state: State, names: list[str], after: Position | None) -> Iterator[str]:
+    """Yields run names after a position, by creation time and then name, both descending.
+
+    `names` is a copy, so runs that are created or evicted meanwhile do not disturb the scan.
+    """
+    end = len(names)
+    if after is not None:
+        end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
+    while end > 0:
+        # Find the group of runs that were created at the same time.
+        time_ms = _create_time_ms(state, names[end - 1])
+        start = end - 1
+        while start > 0 and _create_time_ms(state, names[start - 1]) in (time_ms, None):
+            start -= 1
+        group = sorted(names[start:end], reverse=True)
+        end = start
+        for name in group:
+            if after is None or (time_ms or 0, name) < after:
+                yield name
+
+
+def _create_time_ms(state: State, name: str) -> int | None:
+    """When a run was created; None if it has been evicted."""
+    run = state.runs.get(name)
+    return None if run is None else run.create_time_ms
