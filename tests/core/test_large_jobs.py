@@ -4,7 +4,7 @@ from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.definitions import deleting
 
 
 def test_a_grant_does_not_scan_runs_that_it_may_overlap(m):
@@ -24,7 +24,7 @@ def test_a_grant_does_not_scan_runs_that_it_may_overlap(m):
 
 
 def test_a_name_whose_history_is_being_removed_is_refused_with_that_reason(m, monkeypatch):
-    monkeypatch.setattr(runs, "HISTORY_STEP", 2)
+    monkeypatch.setattr(deleting, "HISTORY_STEP", 2)
     m.done(c.UseSchema(5))
     job = m.create()
     for _ in range(3):

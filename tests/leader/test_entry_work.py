@@ -16,7 +16,7 @@ from tocsin_node.core.model import (
     Overlap,
     RetryPolicy,
 )
-from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.definitions import deleting
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.leader import ticker
 from tocsin_node.leader.job_cleaner import JobCleaner
@@ -93,7 +93,7 @@ async def test_fires_that_cancel_runs_with_dependants_take_several_entries(monke
 
 @pytest.mark.parametrize(("schema", "removed"), [(4, [25]), (5, [10, 10, 5])])
 def test_a_long_history_is_deleted_in_parts(monkeypatch, schema, removed):
-    monkeypatch.setattr(runs, "HISTORY_STEP", 10)
+    monkeypatch.setattr(deleting, "HISTORY_STEP", 10)
 
     @virtual
     async def play():

@@ -18,8 +18,9 @@ from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
 from tests.support.machine import Machine
 from tocsin_node.core import machine
-from tocsin_node.core.rules import checks, covering, fence, lease, occurrences, runs
-from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.core.rules import checks, covering, fence, lease, occurrences, run_ends, runs
+from tocsin_node.core.rules.by_request import cancel_retry, sweep
+from tocsin_node.core.rules.definitions import deleting, jobs
 from tocsin_node.core.rules.events import alerts, notifications
 from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.resources import limits
@@ -64,7 +65,7 @@ MUTATIONS = (
     Mutation("an alert is raised early", alerts.raise_alert, "due_ms > state.time_ms", "False"),
     Mutation(
         "a success does not set the switch back",
-        runs._after_end,
+        run_ends.after_end,
         "alerts.set_back(state, run)",
         "pass",
     ),
@@ -167,7 +168,7 @@ MUTATIONS = (
     # -- dependants and checkpoints
     Mutation(
         "a completion starts no dependants",
-        runs._after_end,
+        run_ends.after_end,
         "dependants.start(state, run)",
         "pass",
     ),
@@ -251,7 +252,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a finished run is cancelled",
-        runs.cannot_cancel,
+        cancel_retry.cannot_cancel,
         "Reason.RUN_FINISHED if checks.ended(run) else None",
         "None",
     ),
@@ -412,20 +413,20 @@ MUTATIONS = (
     # -- retrying by hand
     Mutation(
         "a wide change retries a run that failed again",
-        runs.concerns,
+        sweep.concerns,
         "and run.end_index < index",
         "",
     ),
     Mutation(
         "a success is retried",
-        runs.cannot_retry,
+        cancel_retry.cannot_retry,
         "if run.state is RunState.SUCCEEDED:",
         "if False:",
     ),
     Mutation(
         "a skipped occurrence is retried",
-        runs.cannot_retry,
-        "run.reason == LAPSED",
+        cancel_retry.cannot_retry,
+        "run.reason == runs.LAPSED",
         "False",
     ),
     # -- the start deadline
@@ -464,7 +465,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a deleted job does not wait for its lease",
-        runs.drop_if_gone,
+        deleting.drop_if_gone,
         "state.is_idle(job)",
         "True",
     ),
@@ -505,7 +506,7 @@ MUTATIONS = (
         "holds.may_run_together(state, run, state.runs[name])",
         "True",
     ),
-    Mutation("too many runs are kept", runs._after_end, "retain(state, own)", "pass"),
+    Mutation("too many runs are kept", run_ends.after_end, "retain(state, own)", "pass"),
     Mutation("a paused job fires", occurrences.fire_all, "job.paused", "False", stale_fires),
     Mutation(
         "an old version fires", occurrences.fire_all, "or version != job.version", "", stale_fires

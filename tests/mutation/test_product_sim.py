@@ -9,7 +9,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.events import late_events, withheld
 from tocsin_node.core.rules.fan_out import children, parents
 from tocsin_node.core.rules.pauses import holds, silence
@@ -104,7 +104,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a retry ignores the current rules of parameters",
-        runs.cannot_change_definition,
+        params.cannot_change_definition,
         "state.schema < schemas.CHECKED_PARAMS",
         "True",
         noticed_by=_by("Executions"),

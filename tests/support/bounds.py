@@ -105,7 +105,9 @@ BOUNDS = {
     "rules.pipelines.reruns.KEPT_PER_NAMESPACE": Bound(1),
     "rules.pipelines.reruns.UNFINISHED_PER_NAMESPACE": Bound(2),
     "rules.runs.CHECKPOINT_BYTES_MAX": Bound(64),
-    "rules.runs.HISTORY_STEP": Bound(2, "drop_if_gone", "first is not None and name in state.jobs"),
+    "rules.definitions.deleting.HISTORY_STEP": Bound(
+        2, "drop_if_gone", "first is not None and name in state.jobs"
+    ),
     "rules.sharding.exclusive.TIMEOUT_MS_MAX": Bound(60_000),
     "rules.sharding.fence_ties.EARLIER_MAX": Bound(1),
     "rules.sharding.halts.HALTS_MAX": Bound(1),
@@ -193,7 +195,7 @@ EXEMPT = {
         "*SCHEMA",
         "snapshot.layout.*",
         "machine._KEEPS_RULES",
-        "rules.runs._RETRIES_WHEN_DUE",
+        "rules.by_request.cancel_retry._RETRIES_WHEN_DUE",
     ],
     "a unit": ["model.DAY_MS", "model.SECOND_MS"],
     "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],

@@ -33,12 +33,19 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, occurrences, runs
 from tocsin_node.core.rules import fence as fences
 from tocsin_node.core.rules.auth import access, access_log, sign_ins
-from tocsin_node.core.rules.by_request import keyed, reschedule, stranded, updating
+from tocsin_node.core.rules.by_request import (
+    cancel_retry,
+    keyed,
+    reschedule,
+    stranded,
+    sweep,
+    updating,
+)
 from tocsin_node.core.rules.definitions import bulk, calendars, erasing, jobs, zones
 from tocsin_node.core.rules.events import alerts, incidents, late_events, notifications, overdue
 from tocsin_node.core.rules.fan_out import hosts, parents
 from tocsin_node.core.rules.pipelines import backfill as backfills
-from tocsin_node.core.rules.pipelines import needs, repairs, reruns, unrepaired
+from tocsin_node.core.rules.pipelines import needs, repairs, reruns, unmet, unrepaired
 from tocsin_node.core.rules.recovery import handled, outages, restores
 from tocsin_node.core.rules.resources import eviction, limits
 from tocsin_node.core.rules.sharding import (
@@ -212,71 +219,77 @@ class Rule(NamedTuple):
 
 
 RULES = (
-    Rule(c.BeginTerm, _begin_term),
-    Rule(c.CreateJob, jobs.create_job, jobs.cannot_create),
-    Rule(c.UpdateJob, jobs.update_job),
-    Rule(c.DeleteJob, jobs.delete_job, jobs.cannot_delete),
-    Rule(c.EraseHistory, erasing.erase_history, erasing.cannot_erase),
-    Rule(c.PauseJob, jobs.pause_job),
-    Rule(c.ResumeJob, jobs.resume_job),
-    Rule(c.TriggerJob, jobs.trigger_job, jobs.cannot_trigger),
+    # The core: firing, leasing, fencing and failover
     Rule(c.Fire, occurrences.fire),
-    Rule(c.CancelRuns, runs.cancel_runs),
-    Rule(c.CancelKey, keyed.cancel_key),
+    Rule(c.SettleJob, occurrences.settle_job),
     Rule(c.Grant, runs.grant),
     Rule(c.Complete, runs.complete),
     Rule(c.Release, runs.release),
     Rule(c.Expire, runs.expire),
     Rule(c.Lapse, runs.lapse),
+    Rule(c.LeaseUsed, runs.lease_used),
+    Rule(c.SaveCheckpoint, runs.save_checkpoint),
     Rule(c.AdvanceFence, fences.advance, fences.refusal),
-    Rule(c.RetryRuns, runs.retry_runs),
+    Rule(c.BeginTerm, _begin_term),
+    Rule(c.ClockBase, _clock_base),
+    Rule(c.UseSchema, _use_schema),
+    # Definitions
+    Rule(c.CreateJob, jobs.create_job, jobs.cannot_create),
+    Rule(c.CreateJobs, create_jobs),
+    Rule(c.UpdateJob, jobs.update_job),
+    Rule(c.ApplyJobs, jobs.apply_jobs),
+    Rule(c.TriggerJob, jobs.trigger_job, jobs.cannot_trigger),
+    Rule(c.PauseJob, jobs.pause_job),
+    Rule(c.ResumeJob, jobs.resume_job),
+    Rule(c.DeleteJob, jobs.delete_job, jobs.cannot_delete),
+    Rule(c.CancelDeleted, jobs.cancel_deleted),
+    Rule(c.EraseHistory, erasing.erase_history, erasing.cannot_erase),
+    Rule(c.SetCalendar, calendars.set_calendar, calendars.set_refusal),
+    Rule(c.DeleteCalendar, calendars.delete_calendar, calendars.delete_refusal),
+    Rule(c.ReplanJob, jobs.replan_job),
+    Rule(c.SetZones, zones.set_zones),
+    Rule(c.BeginTzdata, zones.begin_tzdata),
+    Rule(c.ReplanZones, jobs.replan_zones),
+    Rule(c.AdvanceWide, bulk.advance),
+    Rule(c.EndWide, bulk.end),
+    # Changes to runs by request
+    Rule(c.CancelRuns, cancel_retry.cancel_runs),
+    Rule(c.RetryRuns, cancel_retry.retry_runs),
+    Rule(c.SweepRuns, sweep.sweep_runs),
+    Rule(c.CancelKey, keyed.cancel_key),
+    Rule(c.RescheduleRun, reschedule.reschedule_run, reschedule.cannot_reschedule),
     Rule(c.MoveRuns, stranded.move_runs),
     Rule(c.UpdateRuns, updating.update_runs),
+    # Pipelines
+    Rule(c.ReleaseRuns, needs.release_runs),
+    Rule(c.SwitchTimeouts, needs.switch_timeouts),
+    Rule(c.FailUnmet, unmet.fail_unmet),
+    Rule(c.BeginBackfill, backfills.begin_backfill, backfills.cannot_begin),
+    Rule(c.BackfillRuns, backfills.backfill_runs),
+    Rule(c.EndBackfill, backfills.end_backfill),
+    Rule(c.CancelBackfills, backfills.cancel_backfills),
+    Rule(c.RerunTimes, reruns.rerun_times),
+    Rule(c.BeginRepair, repairs.begin_repair),
+    Rule(c.RepairTimes, repairs.repair_times),
     Rule(c.DismissFailures, unrepaired.dismiss),
-    Rule(c.SkipHandled, handled.skip),
-    Rule(c.RescheduleRun, reschedule.reschedule_run, reschedule.cannot_reschedule),
+    # Fan-out
     Rule(c.AdvanceParent, parents.advance),
     Rule(c.EndChildren, parents.end_children),
     Rule(c.JoinHost, hosts.join),
     Rule(c.HostsAbsent, hosts.mark_absent),
     Rule(c.RemoveHost, hosts.remove, hosts.cannot_remove),
-    Rule(c.ReleaseRuns, needs.release_runs),
-    Rule(c.SwitchTimeouts, needs.switch_timeouts),
-    Rule(c.FailUnmet, runs.fail_unmet),
-    Rule(c.RerunTimes, reruns.rerun_times),
-    Rule(c.SweepRuns, runs.sweep_runs),
-    Rule(c.CancelDeleted, jobs.cancel_deleted),
-    Rule(c.SettleJob, occurrences.settle_job),
-    Rule(c.SetGate, limits.set_gate, limits.cannot_set_gate),
-    Rule(c.PauseGate, limits.pause_gate, limits.cannot_set_gate),
-    Rule(c.DeleteGate, limits.delete_gate, limits.cannot_delete_gate),
-    Rule(c.SaveCheckpoint, runs.save_checkpoint),
-    Rule(c.LeaseUsed, runs.lease_used),
+    # Events
     Rule(c.RaiseAlert, alerts.raise_alert),
     Rule(c.RaiseOverdue, overdue.raise_overdue),
     Rule(c.ReportAlarms, notifications.report_alarms),
     Rule(c.ReportIncident, incidents.report),
     Rule(c.SendWithheld, late_events.send),
+    # Resources
+    Rule(c.SetGate, limits.set_gate, limits.cannot_set_gate),
+    Rule(c.PauseGate, limits.pause_gate, limits.cannot_set_gate),
+    Rule(c.DeleteGate, limits.delete_gate, limits.cannot_delete_gate),
     Rule(c.SetByteLimits, _set_byte_limits),
-    Rule(c.UseSchema, _use_schema),
-    Rule(c.BeginIncarnation, _begin_incarnation),
-    Rule(c.ApplyJobs, jobs.apply_jobs),
-    Rule(c.CreateJobs, create_jobs),
-    Rule(c.SetCalendar, calendars.set_calendar, calendars.set_refusal),
-    Rule(c.DeleteCalendar, calendars.delete_calendar, calendars.delete_refusal),
-    Rule(c.ReplanJob, jobs.replan_job),
-    Rule(c.AdvanceWide, bulk.advance),
-    Rule(c.EndWide, bulk.end),
-    Rule(c.SetZones, zones.set_zones),
-    Rule(c.BeginTzdata, zones.begin_tzdata),
-    Rule(c.ReplanZones, jobs.replan_zones),
-    Rule(c.ClockBase, _clock_base),
-    Rule(c.BeginBackfill, backfills.begin_backfill, backfills.cannot_begin),
-    Rule(c.BackfillRuns, backfills.backfill_runs),
-    Rule(c.EndBackfill, backfills.end_backfill),
-    Rule(c.CancelBackfills, backfills.cancel_backfills),
-    Rule(c.BeginRepair, repairs.begin_repair),
-    Rule(c.RepairTimes, repairs.repair_times),
+    # Access control
     Rule(c.EnableAuth, access.enable_auth),
     Rule(c.ApplyAccess, access.apply_access, access.cannot_apply),
     Rule(c.RevokeToken, access.revoke_token, access.cannot_revoke),
@@ -286,6 +299,10 @@ RULES = (
     Rule(c.EndSessions, sign_ins.end_sessions),
     Rule(c.RecordAction, lambda state, command: Applied()),
     Rule(c.RecordActivity, _record_activity),
+    # Recovery
+    Rule(c.BeginIncarnation, _begin_incarnation),
+    Rule(c.SkipHandled, handled.skip),
+    # Shards
     Rule(c.AddShard, shards.add_shard),
     Rule(c.SetShardState, shards.set_shard_state),
     Rule(c.FoundShard, shards.found_shard),

@@ -18,8 +18,8 @@ from graphlib import CycleError, TopologicalSorter
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import runs
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
@@ -362,7 +362,7 @@ class Survey:
         if (
             run is not None
             and not offboarding.is_apart(self.state, run)
-            and runs.cannot_change_definition(self.state, run) is None
+            and params.cannot_change_definition(self.state, run) is None
         ):
             found.runs.append(run.name)
         elif after_results.of(self.state, found.job.name, each.upstream).at(each.time_ms):
@@ -376,7 +376,7 @@ class Survey:
             job is not None
             and run.name in state.waiting
             and not same_execution(state.spec_of(run), job.spec)
-            and runs.cannot_change_definition(state, run) is None
+            and params.cannot_change_definition(state, run) is None
         )
 
     def _follow(self, each: TimeState, run: Run | None, judge: Judge) -> None:

@@ -5,7 +5,7 @@ request --> find matching runs --> SweepRuns, SweepRuns, ... , SweepRuns(last) -
 Such a request is called a sweep. Each batch is its own log entry, so the node does other work in
 between. A sweep keeps running after its call has returned, and a later call with the same request
 id waits for the same sweep. After a leader change the caller repeats the request, and the new
-leader changes the runs that still need it, as decided by `core_runs.concerns`.
+leader changes the runs that still need it, as decided by `concerns`.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, SweepRuns
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.core.movement import ArrivalStep
-from tocsin_node.core.rules import runs as core_runs
-from tocsin_node.core.rules.by_request.sweep import Sweep
+from tocsin_node.core.rules.by_request.sweep import Sweep, concerns
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.schemas import MARKS_KEYS
 from tocsin_node.raft.errors import RaftError
@@ -252,7 +251,7 @@ class Sweeps:
         state = self._replica.state
         return (
             holds_run(state, sweep.parent, run)
-            and core_runs.concerns(state, run, retry=sweep.retry, index=index)
+            and concerns(state, run, retry=sweep.retry, index=index)
             and sweep.filter.matches(run, state.spec_of(run))
         )
 

@@ -44,7 +44,7 @@ OTHER_BOUNDS = {
     "rules.pipelines.repairs.AT_ONCE": 3,
     "rules.pipelines.reruns.KEPT_PER_NAMESPACE": 2,
     "rules.pipelines.reruns.UNFINISHED_PER_NAMESPACE": 4,
-    "rules.runs.HISTORY_STEP": 5,
+    "rules.definitions.deleting.HISTORY_STEP": 5,
     "store.access.EVENTS_MAX": 20,
     "store.feed.RECENT_MAX": 50,
     "store.requests.REQUESTS_DROPPED_MAX": 3,

@@ -20,7 +20,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import runs as core_runs
+from tocsin_node.core.rules.by_request import cancel_retry
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.downstream import unmet_because_of
@@ -65,7 +65,7 @@ class RunChanges(ServiceBase):
             faults.refuse_if_any()
             if request.validate_only:
                 return run_pb2.CancelRunsResponse(
-                    **await self._would_change(names, core_runs.cannot_cancel, context)
+                    **await self._would_change(names, cancel_retry.cannot_cancel, context)
                 )
             return run_pb2.CancelRunsResponse(
                 **await self._change_named(
@@ -93,7 +93,7 @@ class RunChanges(ServiceBase):
             faults.refuse_if_any()
             if request.validate_only:
                 refusal = partial(
-                    core_runs.cannot_retry,
+                    cancel_retry.cannot_retry,
                     ignore_needs=request.ignore_needs,
                     current_definition=current,
                 )
@@ -277,7 +277,7 @@ class RunChanges(ServiceBase):
             )
             if known is None or known.digest != key.digest:
                 break
-            refusals += core_runs.read_refusals(known.subject)
+            refusals += cancel_retry.read_refusals(known.subject)
         return list(map(_item, names, refusals))
 
     async def _change_in_batches(

@@ -16,7 +16,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.model import JobSpec, Origin, Param, Run
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.state import State
 
 # The payload of these handlers is not a JSON object of function arguments.
 BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})
@@ -26,6 +31,55 @@ _VALUES_BYTES_MAX = 16 * 1024
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+
+
+def cannot_change_definition(state: State, run: Run) -> Reason | None:
+    """Why a run cannot switch to its job's current definition; None if it can.
+
+    If the run already has children, or was triggered for only some parts or hosts, the current
+    definition must have the same parts, or select the same hosts.
+    """
+    spec = state.jobs[run.job].template
+    is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
+    if (is_split or run.origin.only) and not children.may_take(state, run, spec):
+        return Reason.PARTS_CHANGED
+    if state.schema < schemas.CHECKED_PARAMS:
+        return None
+    filled = _with_params(state, run)
+    if not fits(filled, spec):
+        return Reason.PARAMS_CHANGED
+    added_bytes = _with_args(state, filled).input_bytes - run.origin.input_bytes
+    is_full = capacity.refusal(state, shares.PAYLOADS, run.name, added_bytes) is not None
+    return Reason.QUOTA_EXCEEDED if is_full else None
+
+
+def current_origin(state: State, run: Run) -> Origin:
+    """Returns a run's `origin` with its input adapted to the job's current definition."""
+    filled = _with_params(state, run)
+    if run.origin.child is not None:
+        return replace(run.origin, params=filled.origin.params)
+    return _with_args(state, filled)
+
+
+def _with_params(state: State, run: Run) -> Run:
+    if state.schema < schemas.ARGS_FILL_PARAMS:
+        return run
+    if (child := run.origin.child) is not None and state.schema >= schemas.PARTS_KEEP_INPUT:
+        parent = state.runs.get(child.parent, run).origin  # It holds the arguments of its children.
+        origin = replace(run.origin, payload=parent.payload, default_args=parent.default_args)
+        run = replace(run, origin=origin)
+    return with_args_as_params(run, state.jobs[run.job].template)
+
+
+def _with_args(state: State, run: Run) -> Origin:
+    job = state.jobs[run.job]
+    if (
+        state.schema < schemas.CURRENT_DEFAULT_ARGS
+        or run.payload is None
+        or run.version == job.version
+    ):
+        return run.origin
+    return with_current_args(run, state.spec_of(run), job.spec)
 
 
 def fits(run: Run, spec: JobSpec) -> bool:

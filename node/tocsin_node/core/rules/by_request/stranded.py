@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from tocsin_node.core.command import MoveRuns
 from tocsin_node.core.result import Applied, Rejected, Result
-from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.by_request import cancel_retry, params
 from tocsin_node.core.store.state import State
 
 
@@ -14,7 +15,7 @@ def is_outdated(state: State, name: str) -> bool:
         return False
     run = state.runs[name]
     job, old = state.job(run.job), run.template
-    if runs.cannot_change_definition(state, run):
+    if params.cannot_change_definition(state, run):
         return False
     return job is not None and (old.queue, old.handler) != (
         job.template.queue,
@@ -32,7 +33,7 @@ def move_runs(state: State, command: MoveRuns) -> Result:
     count = 0
     for name in command.names:
         if is_outdated(state, name):
-            runs.restart(state, state.runs[name])
+            cancel_retry.restart(state, state.runs[name])
             count += 1
     checks.remember(state, key, str(count))
     return Applied(count)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import RequestKey, UpdateRuns
 from tocsin_node.core.model import Job, JobSpec, Run, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, lease, runs
+from tocsin_node.core.rules import checks, lease
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.events import overdue
 from tocsin_node.core.store.runs import put_run, release_version
@@ -87,7 +87,7 @@ def has_started(run: Run) -> bool:
 def refusal(state: State, run: Run) -> str:
     """Why an unstarted run cannot take its job's current definition; "" if it can."""
     old, new = run.template, state.jobs[run.job].template
-    if reason := runs.cannot_change_definition(state, run):
+    if reason := params.cannot_change_definition(state, run):
         return _REASONS[reason]
     if name := params.dropped(run, new):
         return f"the job no longer has its parameter {name}"
@@ -122,7 +122,7 @@ def _conditions(spec: JobSpec) -> object:
 
 
 def _update(state: State, old: Run, job: Job) -> None:
-    origin = runs.current_origin(state, old)
+    origin = params.current_origin(state, old)
     run = replace(old, version=job.version, template=job.template, origin=origin)
     release_version(state, old)
     put_run(state, changed(run, revision=state.index))

@@ -43,7 +43,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, occurrences, runs
 from tocsin_node.core.rules.by_request import keyed
-from tocsin_node.core.rules.definitions import bulk, calendars, zones
+from tocsin_node.core.rules.definitions import bulk, calendars, deleting, zones
 from tocsin_node.core.rules.events import alerts, notifications, overdue
 from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.rules.pipelines import dependants
@@ -246,7 +246,7 @@ def delete_job(state: State, command: DeleteJob) -> Result:
     state.deadlines.pop(job.name, None)
     for name in names:
         runs.cancel(state, state.runs[name], DELETED)
-    runs.drop_if_gone(state, job.name)
+    deleting.drop_if_gone(state, job.name)
     checks.remember(state, command.request, command.name)
     return Applied()
 
@@ -269,7 +269,7 @@ def cannot_delete(state: State, command: DeleteJob) -> Rejected | None:
 
 
 def _unfinished(state: State, job: Job) -> Iterator[str]:
-    names = runs.history_step(state, job.name)
+    names = deleting.history_step(state, job.name)
     return (name for name in names if not checks.ended(state.runs[name]))
 
 
@@ -499,7 +499,7 @@ def cancel_deleted(state: State, command: CancelDeleted) -> Result:
         if run is not None and run.job == job.name and not checks.ended(run):
             runs.cancel(state, run, DELETED)
     if not command.names:
-        runs.drop_if_gone(state, job.name)
+        deleting.drop_if_gone(state, job.name)
     return Applied()
 
 

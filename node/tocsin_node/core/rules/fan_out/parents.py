@@ -28,6 +28,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease, runs
+from tocsin_node.core.rules.by_request import cancel_retry
 from tocsin_node.core.rules.fan_out import children, hosts
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity
@@ -111,7 +112,7 @@ def advance(state: State, command: AdvanceParent) -> Result:
     if parent.state is not RunState.LEASED:
         if (refused := cannot_start(state, parent, state.time_ms)) is not None:
             return refused
-        parent = runs.start_parent(state, parent, parent.stage.family or _family(state, parent))
+        parent = _start(state, parent, parent.stage.family or _family(state, parent))
     size = step_size(state, parent)
     if parent.cancel_requested:
         _cancel_step(state, parent, size)
@@ -120,6 +121,23 @@ def advance(state: State, command: AdvanceParent) -> Result:
     else:
         _create_step(state, parent, size)
     return Applied()
+
+
+def _start(state: State, run: Run, family: Family) -> Run:
+    """Starts a parent run, which makes it LEASED although no worker holds it.
+
+    `last_token` is set only to show that the run has started. It is not used for fencing.
+    """
+    own, index = state.run_indexes[run.job], state.index
+    if own.active:
+        holds.make_way(state, own, run)
+    if state.schema >= schemas.PARENT_DETAILS:
+        family = replace(family, start_time_ms=state.time_ms)
+    run = changed(
+        run, state=RunState.LEASED, family=family, last_token=index, reason="", revision=index
+    )
+    put_run(state, run)
+    return run
 
 
 def _fan_out(parent: Run) -> FanOut:
@@ -203,7 +221,9 @@ def _put_child(state: State, parent: Run, name: str, origin: Origin, stage: RunP
     use_version(state, run)
     if (old := state.runs.get(name)) is not None:
         is_alike = same_execution(state.spec_of(old), state.spec_of(parent))
-        stage = replace(runs.anew(state, old).stage, checkpoint=old.checkpoint if is_alike else b"")
+        stage = replace(
+            cancel_retry.anew(state, old).stage, checkpoint=old.checkpoint if is_alike else b""
+        )
         run = replace(run, origin=replace(old.origin, child=origin.child), stage=stage)
         if state.schema >= schemas.PARTS_KEEP_INPUT:
             run = replace(run, origin=replace(run.origin, params=origin.params))

@@ -1,0 +1,210 @@
+"""Cancels and retries the runs that a request names."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import (
+    NOTIFY_SCHEMA,
+    CancelRuns,
+    RequestKey,
+    RetryRuns,
+    SweepRuns,
+)
+from tocsin_node.core.job_traits import same_execution
+from tocsin_node.core.model import (
+    Extra,
+    KeyState,
+    Run,
+    RunState,
+    changed,
+    namespace_of,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules.by_request import params
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import needs
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.sharding import anchors
+from tocsin_node.core.store.runs import (
+    LEAVE,
+    enter_pending,
+    put_run,
+    release_version,
+)
+from tocsin_node.core.store.state import State
+
+_RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time
+_RETRIED_KEY_STATES = {KeyState.NEWEST: KeyState.RETRIED, KeyState.REPLACED: KeyState.SUPERSEDED}
+
+
+def cancel_runs(state: State, command: CancelRuns) -> Result:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
+        return _same_refusals(state, command.request, known)
+    refusals: list[Reason | None] = []
+    for name in command.names:
+        refused = cannot_cancel(state, name)
+        refusals.append(refused)
+        if refused is None and not (
+            command.is_skip and holds.outlasts_skip(state, state.runs[name], state.time_ms)
+        ):
+            runs.cancel(state, state.runs[name], command.reason or "cancelled by request")
+    checks.remember(state, command.request, _refusals_text(refusals))
+    return Applied(tuple(refusals))
+
+
+def cannot_cancel(state: State, name: str) -> Reason | None:
+    """Why a run cannot be cancelled; None if it can."""
+    run = state.runs.get(name)
+    if run is None:
+        return Reason.RUN_NOT_FOUND
+    return Reason.RUN_FINISHED if checks.ended(run) else None
+
+
+def retry_runs(state: State, command: RetryRuns) -> Result:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
+        return _same_refusals(state, command.request, known)
+    refusals: list[Reason | None] = []
+    for name in command.names:
+        refused = cannot_retry(
+            state,
+            name,
+            ignore_needs=command.ignore_needs,
+            current_definition=command.current_definition,
+        )
+        refusals.append(refused)
+        if refused is None:
+            retry(state, state.runs[name], command)
+    checks.remember(state, command.request, _refusals_text(refusals))
+    return Applied(tuple(refusals))
+
+
+def cannot_retry(
+    state: State, name: str, *, ignore_needs: bool = False, current_definition: bool = False
+) -> Reason | None:
+    """Why a run cannot be retried by hand; None if it can."""
+    run = state.runs.get(name)
+    if run is None or state.job(run.job) is None:
+        return Reason.RUN_NOT_FOUND
+    if run.origin.child is not None:
+        return Reason.RUN_IS_CHILD
+    if run.stage.extra is Extra.AGED_INPUT and run.state is not RunState.SUCCEEDED:
+        return Reason.RUN_ERASED
+    if current_definition and (refused := params.cannot_change_definition(state, run)):
+        return refused
+    if not checks.ended(run):
+        return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
+    if run.state is RunState.SUCCEEDED:
+        return Reason.RUN_SUCCEEDED
+    if run.nominal_time_ms is not None and (run.reason == runs.LAPSED or run.stage.is_handled):
+        return Reason.RUN_LAPSED
+    queue = run.template.queue
+    if not current_definition and anchors.use_refusal(state, namespace_of(name), queue):
+        return Reason.SHARDS_TIED
+    return None if has_room(state, run) else Reason.QUOTA_EXCEEDED
+
+
+def has_room(state: State, run: Run) -> bool:
+    is_free = capacity.refusal(state, shares.PENDING_RUNS, run.name) is None
+    return is_free or needs.may_be_awaited(state, run.job, run.covers_from_ms)
+
+
+def retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
+    """Retries a run at a user's request.
+
+    The run waits for its `needs` again, unless the command has `ignore_needs`.
+    """
+    if checks.ended(run):
+        requeue(
+            state, changed(run, released_to_ms=0), current_definition=command.current_definition
+        )
+    elif command.current_definition:
+        restart(state, run)
+    if command.ignore_needs and (run := state.runs[run.name]).awaits_needs:
+        put_run(state, needs.released(state, run))
+
+
+def requeue(state: State, run: Run, *, current_definition: bool) -> None:
+    """Stores a run as PENDING, with all its attempts available."""
+    if run.origin.key and checks.ended(run):
+        key_state = _RETRIED_KEY_STATES.get(run.origin.key_state, run.origin.key_state)
+        run = replace(run, origin=replace(run.origin, key_state=key_state))
+    job, again = state.jobs[run.job], anew(state, run)
+    if current_definition and run.version != job.version:
+        if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
+            # The new handler or payload may not understand the old one's checkpoint.
+            again = changed(again, checkpoint=b"")
+        origin = params.current_origin(state, run)
+        again = replace(again, version=job.version, template=job.template, origin=origin)
+        release_version(state, run)
+    put_run(state, again)
+
+
+def restart(state: State, run: Run) -> None:
+    """Retries a waiting run with its job's current definition, without ending it first."""
+    runs.close_ranges(state, run)
+    requeue(state, run, current_definition=True)
+    # The run was PENDING and still is, so `put_run` did not update the indexes of pending runs.
+    # Update them here, because the run's queue may have changed.
+    if run.state is RunState.PENDING:
+        own = state.index_for(run)
+        LEAVE[run.state](state, own, run)
+        enter_pending(state, own, state.runs[run.name])
+
+
+def anew(state: State, run: Run) -> Run:
+    """The run reset to PENDING with all its attempts available. Past attempts stay on record."""
+    # Cancelling and retrying a run must not let it start before its due time.
+    soonest_ms = run.due_time_ms if state.schema >= _RETRIES_WHEN_DUE else 0
+    return changed(
+        run,
+        state=RunState.PENDING,
+        ready_time_ms=max(state.time_ms, soonest_ms),
+        attempt_count=0,
+        release_count=0,
+        drain_count=0,
+        timeout_stop_time_ms=0,
+        timeout_stopped_ms=0,
+        cancel_requested=False,
+        is_handled=False,
+        reason="",
+        end_time_ms=None,
+        end_index=0,
+        extra=Extra.NO,
+        hand_retry_count=run.hand_retry_count + 1,
+        family=children.for_retry(run.stage.family),
+        revision=state.index,
+    )
+
+
+def _refusals_text(refusals: Sequence[Reason | None]) -> str:
+    """Run-length encodes the outcome of a request for each of its runs.
+
+    For example, `3+ 1RUN_NOT_FOUND` means that three runs were accepted and the fourth was not
+    found.
+    """
+    marks = ["+" if reason is None else str(reason) for reason in refusals]
+    return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
+
+
+def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
+    """For a repeated request to cancel or retry runs, returns the result that it first had."""
+    if isinstance(known, Rejected):
+        return known
+    return Applied(read_refusals(state.requests[state.requests.id_of(key)].subject), repeated=True)
+
+
+def read_refusals(text: str) -> tuple[Reason | None, ...]:
+    """Parses the output of `_refusals_text`."""
+    refusals: list[Reason | None] = []
+    for part in text.split():
+        mark = part.lstrip("0123456789")
+        reason = None if mark == "+" else Reason(mark)
+        refusals += [reason] * int(part[: len(part) - len(mark)])
+    return tuple(refusals)
