@@ -21,6 +21,7 @@ from tocsin.client._history import HistoryCalls
 from tocsin.client._jobs import JobCalls
 from tocsin.client._keys import KeyCalls
 from tocsin.client._logs import LogCalls
+from tocsin.client._occurrences import OccurrenceCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._recovery import RecoveryCalls
 from tocsin.client._repairs import RepairCalls
@@ -38,6 +39,7 @@ Endpoints = str | Path | Sequence[str] | None
 
 class AsyncClient(
     JobCalls,
+    OccurrenceCalls,
     HistoryCalls,
     RepairCalls,
     RecoveryCalls,

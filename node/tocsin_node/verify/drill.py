@@ -1,6 +1,6 @@
 """Runs one scenario: starts the cluster and its load, injects faults, and checks the history.
 
-The faults are in scenarios.py, and the checks in checker.py.
+The faults are in scenarios.py and host_faults.py, and the checks in checker.py.
 """
 
 from __future__ import annotations
