@@ -539,8 +539,8 @@ class Job(_message.Message):
     held: _builtins.bool
     """Output only. The job's pause also keeps its waiting runs from starting."""
     held_run_count: _builtins.int
-    """Output only. The number of held runs that a resume would release, counted up to 2,000. Only
-    GetJob and PauseJob set it.
+    """Output only. The number of paused runs that a resume would release, counted up to 2,000. Only
+    GetJob and PauseJob set it. The field of this name in Queue counts leased runs instead.
     """
     skipped_run_count: _builtins.int
     """Output only. The number of held runs that the request cancelled. Only ResumeJob with `skip` sets

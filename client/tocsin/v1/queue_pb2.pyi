@@ -120,7 +120,9 @@ class Queue(_message.Message):
     pause_note: _builtins.str
     """Output only. The note given to PauseQueue."""
     held_run_count: _builtins.int
-    """Output only. The number of leased runs."""
+    """Output only. The number of leased runs. The field of this name in Job counts paused runs
+    instead.
+    """
     waiting_run_count: _builtins.int
     """Output only. The number of runs that are waiting for their due time, a retry, a worker or a
     limit.

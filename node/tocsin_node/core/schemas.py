@@ -48,6 +48,12 @@ RESERVED_NOTIFICATIONS = 6
 EVENT_DETAILS = 6
 # Failures in a row were not counted.
 FAILURE_STREAKS = 6
+# There were no owners, and no principals of a team.
+TEAMS = 6
+# A trigger had no time, parameters, arguments or environment.
+TRIGGER_INPUT = 6
+# A subscription could name only `RELEASED_EVENTS`.
+MORE_EVENTS = 6
 
 # Release 0.4.0
 
@@ -105,6 +111,12 @@ ARRIVAL_TIME = 7
 MARKS_COPIED_SWEEPS = 7
 # A shard could not tell that a call was one part of a larger one.
 CALLS_IN_PARTS = 7
+# One command could not create the jobs of several requests.
+COMBINED_CREATES = 7
+# A trigger could not choose parts or hosts.
+PARTIAL_RUNS = 7
+# There were no `blocked` and `unblocked` events.
+INCIDENTS = 7
 
 # Release 0.5.0
 # Only its note showed why a job was paused, and an automatic hold replaced that note.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command.access import (
     ApplyAccess,
     CloseSession,
@@ -199,7 +200,8 @@ def schema_needed(command: Command) -> int:
     """The schema that the cluster must use before this command may be proposed."""
     if isinstance(command, CreateJobs):
         specs = map(decode_definition, command.definitions)
-        return max([7 if command.batches else command.schema, *map(definition_schema, specs)])
+        own = schemas.COMBINED_CREATES if command.batches else command.schema
+        return max([own, *map(definition_schema, specs)])
     return max(command.schema, required_schema(command))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, ClassVar
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command.base import NOTIFY_SCHEMA, Command, Decision, Plan, RequestKey
 from tocsin_node.core.compat import Since, required_schema
 from tocsin_node.core.model import (
@@ -257,6 +258,6 @@ def definition_schema(spec: JobSpec) -> int:
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
-        return max(required_schema(spec), 7)
+        return max(required_schema(spec), schemas.INCIDENTS)
     released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
-    return max(required_schema(spec), NOTIFY_SCHEMA if released else 6)
+    return max(required_schema(spec), NOTIFY_SCHEMA if released else schemas.MORE_EVENTS)

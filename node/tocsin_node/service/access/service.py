@@ -82,9 +82,8 @@ class AccessService(SignInCalls):
         faults.refuse_if_any()
         if request.tokens:
             _require_auth(context)
-        if any(map(_needs_schema_6, request.principals)):
-            self._require_schema(6)
-        # Before schema 6 there are no bindings.
+        if any(map(_needs_teams, request.principals)):
+            self._require_schema(schemas.TEAMS)
         prunes = (
             request.prune
             and request.prune_bindings
@@ -297,7 +296,7 @@ def merge_plans(plans: list[access_pb2.PlanAccessResponse]) -> access_pb2.PlanAc
     return access_pb2.PlanAccessResponse(namespaces=sorted(policies, key=attrgetter("name")))
 
 
-def _needs_schema_6(principal: access_pb2.Principal) -> bool:
+def _needs_teams(principal: access_pb2.Principal) -> bool:
     """Whether a principal is an owner or belongs to a team, which older nodes cannot enforce."""
     is_owner = any(role.startswith(f"{Role.OWNER}:") for role in principal.roles)
     return is_owner or bool(team_of(principal.name))

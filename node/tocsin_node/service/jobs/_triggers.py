@@ -355,7 +355,8 @@ class Triggers(ServiceBase):
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
         if when or has_input:
             is_timer = trigger.key or (is_batched and (when or trigger.only))
-            self._require_schema(schemas.TIMERS if is_timer else 7 if trigger.only else 6)
+            schema = schemas.PARTIAL_RUNS if trigger.only else schemas.TRIGGER_INPUT
+            self._require_schema(schemas.TIMERS if is_timer else schema)
         delay_ms, at_time_ms = when or (0, 0)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         if has_input and trigger.key:

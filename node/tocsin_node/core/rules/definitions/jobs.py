@@ -385,7 +385,7 @@ def replan_zones(state: State, command: ReplanZones) -> Result:
 
 
 def _not_held(job: Job) -> Rejected:
-    return Rejected(Reason.STALE_PLAN, f"job {job.name} is not waiting for that wide change")
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} is not waiting for that update")
 
 
 def trigger_job(state: State, command: TriggerJob) -> Result:
@@ -507,10 +507,9 @@ def _stale_plan(
     state: State, job: Job, command: UpdateJob | PauseJob | ResumeJob
 ) -> Rejected | None:
     """Rejects an edit if the job changed since the leader read it, or awaits a bulk operation."""
-    if state.wide_active and bulk.holding(state, job) is not None:
-        return Rejected(
-            Reason.STALE_PLAN, f"job {job.name} is waiting for a wide change", checks.etag(job)
-        )
+    if state.wide_active and (change := bulk.holding(state, job)) is not None:
+        message = f"job {job.name} is waiting for the update of {change.kind} {change.subject}"
+        return Rejected(Reason.STALE_PLAN, message, checks.etag(job))
     named = (command.uid, command.version, command.mark_time_ms)
     if named == (job.uid, job.version, job.mark_time_ms):
         return None

@@ -63,12 +63,6 @@ def covers(state: State, job: Job, now_ms: int) -> bool:
     return now_ms < _end_ms(state, job)
 
 
-def covers_scope(state: State, kind: ScopeKind, name: str, now_ms: int) -> bool:
-    """Whether a silent pause of a queue or namespace is in force."""
-    gate = state.gates.get((kind, name))
-    return gate is not None and now_ms < gate.silent_until_ms
-
-
 def excuses_delay(state: State, job: Job, now_ms: int) -> bool:
     """Whether a silent pause covers the job, or the job may still be catching up after one."""
     end_ms = _end_ms(state, job)
