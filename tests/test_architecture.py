@@ -135,6 +135,14 @@ def test_imports_form_no_circle() -> None:
     graphlib.TopologicalSorter(imports).prepare()  # its CycleError names the modules
 
 
+def test_the_workers_modules_form_no_circle_even_for_type_checking() -> None:
+    graph = grimp.build_graph("tocsin", cache_dir=None)
+    own = graph.find_children("tocsin.worker")
+    imports = {module: graph.find_modules_directly_imported_by(module) & own for module in own}
+    assert "tocsin.worker._session" in imports["tocsin.worker._shards"]
+    graphlib.TopologicalSorter(imports).prepare()
+
+
 def test_only_the_lazy_group_imports_commands_by_name() -> None:
     """Neither mypy nor the import contracts can follow a string."""
     paths = [*_modules(ROOT / "client" / "tocsin" / "cli"), *_modules(NODE / "cli")]

@@ -10,7 +10,7 @@ import pytest
 from tocsin import AsyncClient, Worker
 from tocsin.errors import WaitTimeout
 from tocsin.v1 import run_pb2
-from tocsin.worker import _session
+from tocsin.worker import _drain
 
 RUN = "default/report/20261129T070000Z"
 
@@ -62,7 +62,7 @@ async def test_run_wait_does_not_last_for_the_call_timeout(kit, reads, timeout, 
 async def test_a_stopping_worker_finishes_its_runs_then_gives_up_reporting(
     kit, monkeypatch, caplog
 ):
-    monkeypatch.setattr(_session, "REPORT_WITHIN", 0.1)
+    monkeypatch.setattr(_drain, "REPORT_WITHIN", 0.1)
     node = await kit.node()
     worker = Worker([node.address])
 

@@ -13,7 +13,7 @@ from tocsin._specs.job_documents import read_documents
 from tocsin.errors import ApiError, InvalidArgument, NotFound
 from tocsin.schedule import Cron
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker import _session
+from tocsin.worker import _identity
 from tocsin.workers.shell_environment import attempt_variables
 
 START = "2027-03-01T00:00:30Z"
@@ -97,7 +97,7 @@ async def test_a_child_is_never_given_to_a_worker_that_would_ignore_its_part(mon
 
     async with Cluster.embedded(now=START) as c:
         with monkeypatch.context() as patch:
-            patch.setattr(_session, "FEATURES", ())
+            patch.setattr(_identity, "FEATURES", ())
             await serve(c, handler)
         await c.client.apply_job(Job(name="a", handler="h", parts=2))
         await c.client.trigger("a")

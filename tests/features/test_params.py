@@ -13,7 +13,7 @@ from tocsin import Cron, InvalidArgument, Job, Notify, Param, Permanent, Trigger
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker import _session
+from tocsin.worker import _identity
 from tocsin_node.service.jobs._triggers import Triggers
 
 PARAMS = [
@@ -164,7 +164,7 @@ async def test_input_is_checked_again_if_the_job_changes_before_the_entry(cluste
 async def test_a_worker_that_would_ignore_parameters_gets_no_such_run(cluster, monkeypatch):
     client = cluster.client
     with monkeypatch.context() as patch:
-        patch.setattr(_session, "FEATURES", ())
+        patch.setattr(_identity, "FEATURES", ())
         await serve(cluster)
     await client.apply_job("j", handler="h", params=PARAMS)
     run = await client.trigger("j")

@@ -41,7 +41,8 @@ _starts_unconfirmed = functools.partial(
     Mutation,
     function=Session._take_assignments,
     old="self._wake_if_due()",
-    new="for each in self._unconfirmed: each[0].confirmed = True\n    self._start_confirmed()",
+    new="for each in self.unstarted.unconfirmed: each[0].confirmed = True\n"
+    "    self._start_confirmed()",
 )
 
 MUTATIONS = (

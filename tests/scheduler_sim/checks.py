@@ -366,7 +366,7 @@ class NothingIsLeftOver(Check):
         *("_placement.capacity._reserved", "_placement.capacity._granting"),
     )
     _SESSION = ("granting", "granting_bytes", "unseen_items")
-    _WORKER = ("table", "_running", "_unconfirmed", "_waiting", "_unacknowledged", "_lost")
+    _WORKER = ("table", "_running", "unstarted", "_unacknowledged", "_lost")
 
     def awaited(self):
         if self.sim.cluster.leader is None:

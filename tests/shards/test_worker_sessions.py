@@ -12,7 +12,7 @@ from tests.support.client import PATIENCE, item, kit
 from tocsin import Worker
 from tocsin.errors import NotAllowed
 from tocsin.v1 import worker_pb2
-from tocsin.worker import _session, _sharing
+from tocsin.worker import _drain, _sharing
 from tocsin.worker._flow_control import WINDOW_FIRST
 
 __all__ = ["kit"]
@@ -248,7 +248,7 @@ async def test_max_runs_counts_the_runs_of_all_shards(shards):
 
 
 async def test_a_drained_worker_does_not_wait_for_a_shard_that_is_down(shards, monkeypatch):
-    monkeypatch.setattr(_session, "REPORT_WITHIN", 3_600)
+    monkeypatch.setattr(_drain, "REPORT_WITHIN", 3_600)
     monkeypatch.setattr("tocsin.worker._connection.FIRST_FRAME_WITHIN", 3_600)
     _, other = await shards.start()
     other.end()

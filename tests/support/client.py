@@ -24,7 +24,7 @@ from tocsin.v1 import (
     worker_pb2,
     worker_pb2_grpc,
 )
-from tocsin.worker import _session
+from tocsin.worker import _drain
 
 PATIENCE = 20.0  # seconds that a condition may take before a test fails
 
@@ -375,5 +375,5 @@ async def kit(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Kit]:
     kit = Kit()
     yield kit
     # Most tests end with reports that they never acknowledge, which a worker waits for.
-    monkeypatch.setattr(_session, "ABORT_WITHIN", 0.02)
+    monkeypatch.setattr(_drain, "ABORT_WITHIN", 0.02)
     await kit.close()

@@ -28,7 +28,7 @@ import tocsin
 from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
-from tocsin.worker import GC_ALLOCATIONS, _connection, _session
+from tocsin.worker import GC_ALLOCATIONS, _connection, _credit
 from tocsin.worker._assigned import Assignment
 from tocsin.worker._attempt import Attempt, Environment, WorkerServices, call_arguments
 from tocsin.worker._executor import LoopQueue
@@ -202,7 +202,7 @@ async def test_a_worker_asks_for_no_more_than_it_could_name_to_the_next_leader(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What ended and is not acknowledged takes no slot, and still has to be in a Hello."""
-    monkeypatch.setattr(_session, "HELD_MAX", 3)
+    monkeypatch.setattr(_credit, "HELD_MAX", 3)
     node = await kit.node()
     worker = Worker([node.address], slots=2)
     worker.add_handler("work", lambda ctx: None)
@@ -1014,7 +1014,7 @@ async def test_what_is_stopped_before_its_turn_is_never_called(kit: Any) -> None
 async def test_little_room_is_told_later_than_much(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._session.COALESCE_LITTLE", 3_600.0)
+    monkeypatch.setattr("tocsin.worker._credit.COALESCE_LITTLE", 3_600.0)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 
@@ -1071,7 +1071,7 @@ async def test_a_worker_whose_reports_wait_for_the_leader_takes_no_more_runs(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tocsin.worker._reports.REPORTS_IN_FLIGHT_MAX", 1)
-    monkeypatch.setattr("tocsin.worker._session.REPORTS_WAITING_MAX", 2)
+    monkeypatch.setattr("tocsin.worker._credit.REPORTS_WAITING_MAX", 2)
     node = await kit.node()
     worker = Worker([node.address], slots=2)
 

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple
 
 from tocsin import _convert
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken
@@ -34,6 +34,7 @@ FIRST_TURN_MAX = 30.0  # seconds
 # The longest pause between dials just after a stream has ended. Reconnecting quickly lets a new
 # leader confirm the leases that the worker was just assigned.
 URGENT_PAUSE_MAX = 0.2
+GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code. It retries other errors forever.
@@ -43,6 +44,8 @@ REFUSALS_MAX = 2
 _FATAL = frozenset(
     {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}
 )
+
+_Task = Coroutine[Any, Any, Failure | None]
 
 
 class Handshake(NamedTuple):
@@ -268,6 +271,34 @@ class Connection:
             metadata={"leader_id": to.leader_id, "leader_address": to.leader_address},
             retry_after=_convert.seconds(to.retry_after) if to.HasField("retry_after") else None,
         )
+
+    async def serve(
+        self, stream: SessionStream, read: _Task, write: _Task, is_done: Callable[[], bool]
+    ) -> Failure | None:
+        """Runs a stream's reader and writer until one of them ends, or the node falls silent."""
+        tasks = [asyncio.create_task(each) for each in (read, write, self.watch_silence(stream))]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            # Let the reader finish. After a drain or a failed write, acknowledgements may still be
+            # unread.
+            if is_done() or tasks[1] in done:
+                await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
+        finally:
+            stream.cancel()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        # The reading task is first in `tasks`. If both reading and writing failed, this returns the
+        # error that the node sent, which says more than the failed write.
+        for task in tasks:
+            if task in done:
+                error = task.exception()
+                if error is None:
+                    return task.result()
+                if isinstance(error, StreamBroken):
+                    return error.failure
+                raise error
+        raise AssertionError("no stream task has finished")
 
     async def watch_silence(self, stream: SessionStream) -> Failure | None:
         """Waits until the stream should be replaced, and returns the reason.

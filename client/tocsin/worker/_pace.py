@@ -1,8 +1,9 @@
-"""The pace that the leader of a large fleet gives a session, and timers that can sleep long."""
+"""The pace that the leader of a large fleet gives a session, and timers that sleep or stall."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import NamedTuple
 
 from tocsin import _convert
@@ -10,6 +11,7 @@ from tocsin.v1 import worker_pb2
 
 INTERVAL_MAX = 30.0  # seconds
 RETURN_AFTER_MAX = 120.0  # seconds
+STALL = 1.0  # an event loop that was blocked for more than this many seconds has stalled
 
 
 class Pace(NamedTuple):
@@ -41,3 +43,19 @@ async def woken(event: asyncio.Event, within: float) -> None:
         await event.wait()
     finally:
         timer.cancel()
+
+
+class Stalls:
+    """Detects that an event loop was blocked, from the times at which it calls `check`."""
+
+    def __init__(self, now: float) -> None:
+        self._awake = now, time.monotonic()  # only the first advances while the machine sleeps
+
+    def check(self, now: float) -> tuple[float, str] | None:
+        """Returns the length and cause of the stall since the previous call, if there was one."""
+        before, self._awake = self._awake, (now, time.monotonic())
+        if (blocked := now - before[0]) <= STALL:
+            return None
+        if blocked - (self._awake[1] - before[1]) > STALL:
+            return blocked, "the machine was suspended"
+        return blocked, "this process was stopped or starved of CPU"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence
 
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease
+
+log = logging.getLogger("tocsin.worker")
 
 # The most frames of reports that may await the leader's answer. More would delay the heartbeats,
 # which use the same stream.
@@ -161,6 +164,18 @@ class Reports:
         self._seq, self._sent_time = self._seq + 1, now
         self._unanswered[self._seq] = sent
         return frame
+
+
+def log_if_rejected(ack: worker_pb2.CompletionAcks.Item) -> None:
+    run, token = ack.lease.run, ack.lease.fencing_token
+    if ack.outcome == worker_pb2.COMPLETION_OUTCOME_FENCED:
+        newer = ack.current_token != token
+        why = f"token {ack.current_token} is newer" if newer else "its lease had ended"
+        log.warning(
+            "%s: the report with token %d came too late and was rejected: %s", run, token, why
+        )
+    elif ack.outcome == worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND:
+        log.warning("%s: the run no longer exists; its report was dropped", run)
 
 
 def wire_lease(lease: Lease) -> worker_pb2.Lease:

@@ -12,79 +12,44 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
-import time
-from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import compress
+from collections.abc import Callable, Collection, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Protocol
 
 from tocsin import _convert
 from tocsin._platform.clock import boottime
-from tocsin._transport.channel import Pool, SessionStream, StreamBroken
+from tocsin._transport.channel import Pool, SessionStream
 from tocsin._transport.retry import Failure
 from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
-from tocsin.worker._assigned import Assigned, Assignment
+from tocsin.worker._assigned import Assigned
 from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, RESTING_TICK, TICK, Connection
+from tocsin.worker._credit import Credit, room
+from tocsin.worker._drain import Drain
 from tocsin.worker._heartbeats import Heartbeats
+from tocsin.worker._identity import Identity
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
-from tocsin.worker._pace import Pace, pace_of, woken
+from tocsin.worker._pace import Pace, Stalls, pace_of, woken
+from tocsin.worker._peers import Attempt, Peers
 from tocsin.worker._recycling import Lifetime
-from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
+from tocsin.worker._reports import (
+    REPORT_BYTES_MAX,
+    Ended,
+    Item,
+    Report,
+    Reports,
+    log_if_rejected,
+    wire_lease,
+)
 from tocsin.worker._sharing import Share
-from tocsin.worker._stuck import Stoppable, StoppingAttempts
-
-if TYPE_CHECKING:
-    from tocsin.worker._shards import ShardSessions
+from tocsin.worker._stuck import StoppingAttempts
+from tocsin.worker._unstarted import Unstarted
 
 log = logging.getLogger("tocsin.worker")
 
-REPORTS_WAITING_MAX = 1_000  # maximum unsent reports; at this many, the worker accepts no runs
-# Minimum seconds between two updates of the credit (the number of further runs that the leader may
-# assign), so that several small changes share one frame.
-COALESCE = 0.02
-COALESCE_LITTLE = 0.1  # used instead of COALESCE when the credit has grown by less than a quarter
-# If the event loop was blocked for more than this many seconds, a heartbeat is sent at once.
-STALL = 1.0
-ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgements
-# Seconds that a draining worker, once its attempts have ended, waits for a silent leader to
-# acknowledge the last reports.
-REPORT_WITHIN = 20.0
-# The most leases that Hello, the first frame of a stream, may list. Leases whose reports are
-# unacknowledged count too.
-HELD_MAX = 10_000
-GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
 # Two shards can both assign a run for the same free slot. A confirmed run that finds its slot taken
 # waits this many seconds for another, and is then returned to its leader.
 CROSSED_WITHIN = 0.25
-# The optional features that this worker supports.
-FEATURES = ("params", "fan-out", "http-services", "http-services-2", "scripts")
-
-
-class Attempt(Stoppable, Protocol):
-    """The session's view of a running attempt."""
-
-    progress: float  # the fraction of the work that is done, from 0 to 1
-
-    def stop(self, cause: ControlFlow) -> object:
-        """Asks the attempt to stop. May be called repeatedly."""
-
-
-@dataclass(frozen=True)
-class Identity:
-    """Describes a worker process to the leader. It is sent in Hello, a stream's first frame."""
-
-    worker_id: str
-    instance_id: str
-    queues: Sequence[str]
-    handlers: Sequence[str]
-    slots: int
-    labels: Mapping[str, str]
-    sdk: str
-    host: str = ""
 
 
 class Session:
@@ -100,7 +65,7 @@ class Session:
 
     def __init__(
         self,
-        worker: ShardSessions,
+        worker: Peers,
         shard: int,
         pool: Pool,
         identity: Identity,
@@ -110,6 +75,7 @@ class Session:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.table = LeaseTable()
+        self.unstarted = Unstarted(self.table, worker.start_window, clock)
         self.stopping = StoppingAttempts()
         self.welcomes = 0  # number of handshakes that a leader has accepted
         self.is_connected = False
@@ -124,11 +90,6 @@ class Session:
         self._lifetime = lifetime
         self._clock = clock
         self._running: dict[Key, Attempt] = {}
-        self._unconfirmed: list[Assigned] = []
-        self._waiting: deque[Assigned] = deque()  # confirmed runs that wait for a free slot
-        # Leases of the attempts that were queued for a handler thread or the async runner, oldest
-        # first. Their handlers may not have been called yet.
-        self._unbegun: deque[Lease] = deque()
         self._unacknowledged: dict[Key, Ended] = {}
         self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # attempts still running whose lease the leader has ended
@@ -139,16 +100,10 @@ class Session:
         # Running attempts that were granted before the cluster was restored or recreated. Their
         # outcomes are never reported.
         self._void: set[Key] = set()
-        self._drain_reason: str | None = None
-        self._drain_time: float | None = None  # when attempts that are still running get stopped
-        self._abort_time: float | None = None
-        # The time at which a draining session had no attempts left. From then on, it only waits for
-        # the leader to acknowledge its reports.
-        self._drained_since: float | None = None
+        self.draining = Drain()
         self._wake = asyncio.Event()
         self._rest: asyncio.Event | None = None  # while `_watch_deadlines` waits for this event
-        self._awake = clock()  # when the loop last ran, to detect stalls
-        self._awake_monotonic = time.monotonic()
+        self._stalls = Stalls(clock())
         self._begin_stream()
 
     # Methods that any thread may call
@@ -162,8 +117,7 @@ class Session:
 
     def pending(self) -> bool:
         """Whether there are unstarted assignments, or unacknowledged reports or checkpoints."""
-        unstarted = self._unconfirmed or self._waiting
-        return bool(self._unacknowledged or unstarted or self._checkpoints.pending)
+        return bool(self._unacknowledged or self.unstarted or self._checkpoints.pending)
 
     def drain(self, reason: str, until: float | None = None) -> None:
         """Stops taking runs. `run` returns once all attempts have ended and been acknowledged.
@@ -171,10 +125,7 @@ class Session:
         It does not wait for stuck attempts. Others that still run at the time `until` are stopped.
         Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
         """
-        if until is not None:
-            self._drain_time = until if self._drain_time is None else min(until, self._drain_time)
-        if self._drain_reason is None:
-            self._drain_reason = reason
+        if self.draining.begin(reason, until):
             self._worker.soon(self._release_waiting)
 
     def abort(self) -> None:
@@ -190,15 +141,14 @@ class Session:
         Raises:
             ApiError: the cluster rejects this worker, so retrying cannot help.
         """
-        if self._drain_reason is not None:
+        if self.draining.reason is not None:
             return
         deadlines = asyncio.create_task(self._watch_deadlines())
         try:
             await self._dial_until_done()
         finally:
             self._closed = True
-            self._waiting.clear()
-            self._unconfirmed.clear()
+            self.unstarted.take_all()
             deadlines.cancel()
             await asyncio.gather(deadlines, return_exceptions=True)
             for key in self._running:  # nothing will renew these attempts' leases
@@ -282,7 +232,8 @@ class Session:
 
     def taken_slots(self, now: float) -> int:
         """Counts the slots in use. Assignments that the shard is slow to confirm do not count."""
-        taken, unconfirmed = len(self._running) + len(self._waiting), self._unconfirmed
+        unconfirmed = self.unstarted.unconfirmed
+        taken = len(self._running) + len(self.unstarted.waiting)
         if not unconfirmed or now - unconfirmed[0][0].received < self.share.patience:
             return taken + len(unconfirmed)
         if self._worker.sharing is not None:
@@ -295,7 +246,7 @@ class Session:
         self._wake_if_due()
 
     def start_if_waiting(self) -> None:
-        if self._waiting:
+        if self.unstarted.waiting:
             self._start_waiting()
 
     def supersede(self, keys: Collection[Key]) -> None:
@@ -341,38 +292,12 @@ class Session:
         self._accept(hello, handshake.welcome, handshake.hello_sent)
         self._join()
         try:
-            return await self._serve(handshake.stream)
+            stream = handshake.stream
+            return await self._connection.serve(
+                stream, self._read(stream), self._write(stream), self._is_done
+            )
         finally:
             self._leave()
-
-    async def _serve(self, stream: SessionStream) -> Failure | None:
-        tasks = [
-            asyncio.create_task(self._read(stream)),
-            asyncio.create_task(self._write(stream)),
-            asyncio.create_task(self._connection.watch_silence(stream)),
-        ]
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            # Let the reader finish. After a drain or a failed write, acknowledgements may still be
-            # unread.
-            if self._is_done() or tasks[1] in done:
-                await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
-        finally:
-            stream.cancel()
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-        # The reading task is first in `tasks`. If both reading and writing failed, this returns the
-        # error that the node sent, which says more than the failed write.
-        for task in tasks:
-            if task in done:
-                error = task.exception()
-                if error is None:
-                    return task.result()
-                if isinstance(error, StreamBroken):
-                    return error.failure
-                raise error
-        raise AssertionError("no stream task has finished")
 
     def _begin_stream(self) -> None:
         """Resets the per-stream state: sequence numbers and the record of what was sent."""
@@ -381,36 +306,14 @@ class Session:
         self._checkpoints.new_stream()
         self._heartbeats = Heartbeats(self.table)
         self._reports = Reports(self._unacknowledged, self._identity.slots)
-        self._assign_seq = 0
-        # The last credit sent: the number of slots offered, and the number of the last assignment
-        # frame received by then.
-        self._credit: tuple[int, int] | None = None
-        self._credit_sent = float("-inf")
+        self._credit = Credit()
         # When the `_write` task, if it is sleeping, will wake up without a call to `wake_up`.
         self._writer_wake_time = float("-inf")
-        self._drain_sent = False
+        self.draining.is_sent = False
         self._has_backlog = False
 
     def _hello(self) -> worker_pb2.Hello:
-        return worker_pb2.Hello(
-            worker_id=self._identity.worker_id,
-            instance_id=self._identity.instance_id,
-            queues=self._identity.queues,
-            handlers=self._identity.handlers,
-            slots=self._identity.slots,
-            labels=self._identity.labels,
-            host=self._identity.host,
-            sdk=self._identity.sdk,
-            held=self._to_be_kept(),
-            incarnation=self._incarnation,
-            reads_groups=True,
-            reads_columns=True,
-            reads_confirmations=True,
-            reads_shards=True,
-            reads_pace=True,
-            features=FEATURES,
-            forgotten_token=self._forgotten_token,
-        )
+        return self._identity.hello(self._to_be_kept(), self._incarnation, self._forgotten_token)
 
     def _to_be_kept(self) -> list[worker_pb2.Lease]:
         """Returns the leases to list in the Hello frame, which asks the leader to keep them.
@@ -466,9 +369,7 @@ class Session:
         self.table.drop(*self._unacknowledged)
         self._unacknowledged.clear()
         self._reports.unsent.clear()
-        self.table.drop(*(lease.key for lease, *_ in (*self._unconfirmed, *self._waiting)))
-        self._unconfirmed.clear()
-        self._waiting.clear()
+        self.table.drop(*(lease.key for lease in self.unstarted.take_all()))
         self._void.update(self._running)
         self._forgotten_token = 0  # a new cluster's tokens may be lower
         for key in list(self._running):
@@ -519,56 +420,26 @@ class Session:
 
     def _take_assignments(self, frame: worker_pb2.Assignments) -> None:
         now = self._clock()
-        self._assign_seq, before = frame.seq, len(self._unconfirmed)
-        for item in frame.items:
-            self._hold(Assignment(item), [item.lease.run], [item.payload], now)
-        for group in frame.groups:
-            # Copy each protobuf list with one slice. Iterating over it directly is slower, as that
-            # calls into protobuf for every item.
-            runs = group.runs[: len(group.job_uids)]
-            payloads = group.payloads[:] or [b""] * len(runs)
-            self._hold(Assignment(group.common, group), runs, payloads, now)
+        self._credit.assign_seq = frame.seq
+        leases: list[Lease] = []
+        known = self.table.keys(), self._running.keys(), self._unacknowledged.keys()
+        for added in self.unstarted.add(frame, known, self._lose, now):
+            self._heartbeats.assigned(added)
+            leases += added
         if self._worker.sharing is not None:
-            leases = [each[0] for each in self._unconfirmed[before:]]
             for lease in leases:
                 lease.shard = self._shard
-            self._worker.supersede(self, [lease.key for lease in leases])
+            self._worker.supersede(self._shard, [lease.key for lease in leases])
             self._worker.sharing.assigned(self.share, len(leases), now)
             self._worker.balance()
-        if self._drain_reason is not None:
+        if self.draining.reason is not None:
             self._release_waiting()
         self._wake_if_due()
 
     def _take_confirmed(self, frame: worker_pb2.Confirmed) -> None:
-        tokens = set(frame.fencing_tokens)
-        leases = [each[0] for each in self._unconfirmed if each[1].token in tokens]
-        if not self.table.confirm(leases, self._clock()):
+        if not self.unstarted.confirm(set(frame.fencing_tokens)):
             self._heartbeat_at_once()
         self._start_confirmed()
-
-    def _hold(
-        self, assignment: Assignment, runs: Sequence[str], payloads: Sequence[bytes], now: float
-    ) -> None:
-        """Records newly assigned runs as leases that await the leader's confirmation.
-
-        A lease that the session already has is skipped. If the lists of runs, payloads, timeouts
-        and handlers differ in length, the runs beyond the shortest list are skipped too.
-        """
-        token, timeouts = assignment.token, assignment.timeouts
-        count = min(len(runs), len(payloads), len(timeouts), len(assignment.handlers))
-        indexes = {(runs[index], token): index for index in range(count)}
-        for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
-            for key in known & indexes.keys():
-                del indexes[key]
-        for older in self.table.older(indexes):  # earlier leases on the same runs
-            self._lose(older)
-        leases = self.table.assign(
-            indexes, assignment.attempt, duration=assignment.duration, timeout=timeouts[0], now=now
-        )
-        for lease, index in zip(leases, indexes.values(), strict=True):
-            lease.timeout = timeouts[index]
-            self._unconfirmed.append((lease, assignment, payloads[index], index))
-        self._heartbeats.assigned(leases)
 
     def _take_heartbeat_ack(self, ack: worker_pb2.HeartbeatAck) -> None:
         self.table.acknowledged(ack.seq)
@@ -580,7 +451,7 @@ class Session:
             self._lose(_key(lease))
         for cancel in ack.cancels:
             self._take_cancel(cancel)
-        if self._unconfirmed:
+        if self.unstarted.unconfirmed:
             self._start_confirmed()
 
     def _take_pace(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
@@ -593,18 +464,9 @@ class Session:
         key = _key(cancel.lease)
         if key in self._running:
             self._stop(key, Cancelled(cancel.reason or "cancelled"))
-        elif (lease := self.table.get(key)) is not None and self._withdraw(lease):
+        elif (lease := self.table.get(key)) is not None and self.unstarted.withdraw(lease):
             self._report(lease, Item(lease=cancel.lease, cancelled=True))
             self.wake_up()
-
-    def _withdraw(self, lease: Lease) -> bool:
-        """Removes an assignment that has not started, and returns whether there was one."""
-        for unstarted in (self._unconfirmed, self._waiting):
-            for index, assigned in enumerate(unstarted):
-                if assigned[0] is lease:
-                    del unstarted[index]
-                    return True
-        return False
 
     def _take_completion_acks(self, frame: worker_pb2.CompletionAcks) -> None:
         sent = self._reports.answered(frame.seq)
@@ -612,18 +474,8 @@ class Session:
             key = _key(item.lease)
             self.table.drop(key)
             self._lost.discard(key)
-            if self._unacknowledged.pop(key, None) is None:
-                continue
-            outcome = item.outcome
-            if outcome == worker_pb2.COMPLETION_OUTCOME_FENCED:
-                newer = item.current_token != key[1]
-                log.warning(
-                    "%s: the report with token %d came too late and was rejected: %s",
-                    *key,
-                    f"token {item.current_token} is newer" if newer else "its lease had ended",
-                )
-            elif outcome == worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND:
-                log.warning("%s: the run no longer exists; its report was dropped", key[0])
+            if self._unacknowledged.pop(key, None) is not None:
+                log_if_rejected(item)
         if frame.rest_applied:
             keys = [lease.key for lease, _ in sent]
             self.table.drop(*keys)
@@ -639,7 +491,7 @@ class Session:
             seconds = _convert.seconds(drain.deadline)
             within, until = f" within {seconds:g} s", self._clock() + seconds
         log.info("the cluster asked this worker to drain%s: %s", within, drain.reason)
-        self._drain_sent = False  # the leader expects a reply to every drain request
+        self.draining.is_sent = False  # the leader expects a reply to every drain request
         self._worker.drain(drain.reason, until)
         self.wake_up()
 
@@ -667,12 +519,8 @@ class Session:
 
     def _next_frame(self) -> worker_pb2.SessionRequest | None:
         now = self._clock()
-        if self._drain_reason is not None and not self._drain_sent:
-            self._drain_sent = True
-            drain = worker_pb2.Drain(reason=self._drain_reason)
-            if self._drain_time is not None:
-                drain.deadline.FromMilliseconds(max(0, int((self._drain_time - now) * 1_000)))
-            return worker_pb2.SessionRequest(drain=drain)
+        if self.draining.reason is not None and not self.draining.is_sent:
+            return worker_pb2.SessionRequest(drain=self.draining.next_frame(now))
         if now >= self._heartbeats.due():
             heartbeat = self._heartbeats.next_frame(self._running, now)
             if heartbeat is not None:
@@ -680,29 +528,29 @@ class Session:
                 heartbeat.stuck = self._worker.stuck_count()
                 self._connection.sent_heartbeat()
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
+        credit = self._credit
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
-            if self._reports.uses_groups and self._credit != self._current_credit():
-                # Send the changed credit (the number of runs that the leader may assign) with the
-                # reports. A separate frame would take as much CPU time as several runs.
-                reports.credit.CopyFrom(self._new_credit(now))
+            if self._reports.uses_groups and credit.has_changed(slots := self._current_credit()):
+                # A separate frame for the credit would take as much CPU time as several runs.
+                reports.credit.CopyFrom(credit.next_frame(slots, now))
             return worker_pb2.SessionRequest(completions=reports)
         if self._checkpoints.pending and self._checkpoints.has_unsent():
             checkpoints = self._checkpoints.next_frame(self._reports.batch_max, REPORT_BYTES_MAX)
             return worker_pb2.SessionRequest(checkpoints=checkpoints)
         if now >= self._credit_due():
-            return worker_pb2.SessionRequest(credit=self._new_credit(now))
+            return worker_pb2.SessionRequest(credit=credit.next_frame(self._current_credit(), now))
         return None
 
     def _next_due(self) -> float:
         return min(self._heartbeats.due(), self._credit_due(), self._reports_due())
 
     def _reports_due(self) -> float:
-        is_busy = self._worker.start_window.is_limiting and self.count_unbegun() > 0
+        is_busy = self._worker.start_window.is_limiting and self.unstarted.count_unbegun() > 0
         return self._reports.due(is_busy=is_busy, running=self._count_running())
 
     def _count_running(self) -> int:
         """Counts the attempts that are running, or that will once their leases are confirmed."""
-        return len(self._running) + len(self._unconfirmed)
+        return len(self._running) + len(self.unstarted.unconfirmed)
 
     # Checkpoints
 
@@ -728,111 +576,45 @@ class Session:
 
     # Credit
 
-    def _new_credit(self, now: float) -> worker_pb2.Credit:
-        self._credit, self._credit_sent = self._current_credit(), now
-        slots, seq = self._credit
-        return worker_pb2.Credit(slots=slots, seen_assign_seq=seq)
-
     def _credit_due(self) -> float:
-        credit = self._current_credit()
-        if self._credit == credit:
-            return float("inf")
-        if self._credit is not None:
-            if credit[1] != self._credit[1]:
-                # Assignments have arrived since the last credit frame. Send the next one at once:
-                # it acknowledges them, and they cannot start before that.
-                return float("-inf")
-            if credit[0] < self._credit[0] and self._worker.sharing is not None:
-                return float("-inf")  # withdraw at once the slots that went to another shard
-            if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
-                return self._credit_sent + COALESCE_LITTLE
-        if self._reports.held_slots(self._count_running()):
-            return float("inf")  # the frame with the reports will carry the credit
-        return self._credit_sent + COALESCE
+        return self._credit.due(
+            self._current_credit(),
+            is_shared=self._worker.sharing is not None,
+            reports_follow=self._reports.held_slots(self._count_running()) > 0,
+        )
 
-    def _current_credit(self) -> tuple[int, int]:
-        """Returns how many more runs the leader may assign, and the last `Assignments.seq` seen."""
-        if self._drain_reason is not None:
-            return 0, self._assign_seq
-        taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
-        # After a reconnect, the Hello frame must list every lease, and it can hold HELD_MAX. Leases
-        # with unacknowledged reports take no slot, so the slots alone do not keep the number below
-        # that limit.
-        hello_room = HELD_MAX - taken - len(self._unacknowledged)
-        # Take fewer runs while reports pile up, since their leases also need heartbeats.
-        report_room = REPORTS_WAITING_MAX - len(self._reports.unsent)
+    def _current_credit(self) -> int:
+        """Returns how many more runs the leader may assign."""
+        if self.draining.reason is not None:
+            return 0
+        unstarted = len(self.unstarted)
+        taken = len(self._running) + unstarted
+        most = room(taken + len(self._unacknowledged), len(self._reports.unsent))
         if self._worker.sharing is not None:
-            return max(0, min(self.share.credit, hello_room, report_room)), self._assign_seq
+            return max(0, min(self.share.credit, most))
         taken += self._reports.held_slots(self._count_running())
-        free = max(0, min(self._identity.slots - taken, hello_room, report_room))
-        unbegun = self.count_unbegun() + len(self._waiting) + len(self._unconfirmed)
-        return self._worker.start_window.free(free, unbegun), self._assign_seq
-
-    def count_unbegun(self) -> int:
-        """Counts the attempts that are queued for execution but whose handlers are not called yet.
-
-        The count is an upper bound: it includes the oldest such attempt and all later ones. Earlier
-        attempts are removed from `_unbegun`. The times that they waited go to `StartWindow`, which
-        uses them to limit how many runs the worker accepts.
-        """
-        unbegun = self._unbegun
-        waits: list[float] = []
-        while unbegun:
-            lease = unbegun[0]
-            begun = lease.begun  # read once, because another thread sets it
-            if begun is not None:
-                waits.append(begun - lease.received)
-            elif not lease.finished:
-                break
-            unbegun.popleft()
-        if waits:
-            self._worker.start_window.begun(waits, self._clock())
-        return len(unbegun)
+        free = max(0, min(self._identity.slots - taken, most))
+        return self._worker.start_window.free(free, self.unstarted.count_unbegun() + unstarted)
 
     # Attempts
 
     def _notice_stall(self) -> None:
         """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
-        now = self._clock()
-        if now - self._awake > STALL and self._rest is None:
-            self._log_stall(now)
+        stall = self._stalls.check(self._clock())
+        if stall is not None and self._rest is None:
+            held = len(self.table)
+            then = f"Revalidating {held} leases with the leader" if held else "It holds no leases"
+            if held or self._shard == HOME:
+                log.warning("the worker stalled for %.1f s: %s. %s", *stall, then)
             self._heartbeat_at_once()
-        self._awake, self._awake_monotonic = now, time.monotonic()
 
     def _heartbeat_at_once(self) -> None:
         self._heartbeats.hurry()
         self.wake_up()
 
-    def _log_stall(self, now: float) -> None:
-        """Logs how long the loop was blocked, and whether the machine was suspended."""
-        slept = now - self._awake - (time.monotonic() - self._awake_monotonic)
-        why = (
-            "the machine was suspended"
-            if slept > STALL
-            else "this process was stopped or starved of CPU"
-        )
-        held = len(self.table)
-        if not held and self._shard != HOME:
-            return
-        log.warning(
-            "the worker stalled for %.1f s: %s. %s",
-            now - self._awake,
-            why,
-            f"Revalidating {held} leases with the leader" if held else "It holds no leases",
-        )
-
     def _start_confirmed(self) -> None:
         """Starts the assignments that have been confirmed, and forgets those that were lost."""
-        now, unconfirmed, self._unconfirmed = self._clock(), self._unconfirmed, []
-        for assigned in unconfirmed:
-            lease = assigned[0]
-            if lease.dropped:
-                continue
-            if lease.confirmed:
-                lease.received = now
-                self._waiting.append(assigned)
-            else:
-                self._unconfirmed.append(assigned)
+        self.unstarted.move_confirmed()
         self._start_waiting()
         self._wake_if_due()
 
@@ -843,25 +625,13 @@ class Session:
             self._release_crossed(now)
         if self._lifetime is not None:
             free = min(free, self._lifetime.starts_left)
-        started: list[Assigned] = []
-        leases: list[Lease] = []
-        while self._waiting and len(started) < free:
-            count = min(free - len(started), len(self._waiting))
-            turn = [self._waiting.popleft() for _ in range(count)]
-            found = [each[0] for each in turn]
-            may_start = self.table.start(found, now)
-            started += compress(turn, may_start)
-            leases += compress(found, may_start)
-            if not all(may_start):
-                for lease, may in zip(found, may_start, strict=True):
-                    if not (may or lease.dropped):  # a dropped lease needs no release
-                        self._release(lease)
+        started, leases = self.unstarted.start(free, now, self._release)
         if not started:
             return
         running = self._running
         for lease, attempt in zip(leases, self._start(started), strict=True):
             running[lease.key] = attempt
-        self._unbegun.extend(leases)
+        self.unstarted.unbegun.extend(leases)
         # Schedule the timeout check again, because starting an attempt lowers `lease.timeout` if
         # its handler has a shorter timeout than the job.
         self.table.watch(leases, now)
@@ -869,15 +639,13 @@ class Session:
             self._recycle(self._lifetime.started(len(started)))
 
     def _recycle(self, reason: str | None) -> None:
-        if reason is not None and self._drain_reason is None:
+        if reason is not None and self.draining.reason is None:
             log.info("draining: the worker %s", reason)
             self._worker.drain(reason)
 
     def _release_waiting(self) -> None:
-        self._waiting.extend(self._unconfirmed)
-        self._unconfirmed.clear()
-        while self._waiting:
-            self._release(self._waiting.popleft()[0])
+        for lease in self.unstarted.take_all():
+            self._release(lease)
         self.wake_up()
 
     def _release_crossed(self, now: float) -> None:
@@ -885,9 +653,7 @@ class Session:
 
         That happens when another shard assigned a run for the same free slot.
         """
-        waiting = self._waiting
-        while waiting and now - waiting[0][0].received > CROSSED_WITHIN:
-            lease = waiting.popleft()[0]
+        for lease in self.unstarted.take_overdue(now, CROSSED_WITHIN):
             if not lease.dropped:
                 self._report(lease, Item(lease=wire_lease(lease), released=True, withdrawn=True))
                 self.wake_up()
@@ -929,7 +695,7 @@ class Session:
         now = self._clock()
         for lease, end in self.table.expired(now):
             if lease.key not in self._running:
-                if self._withdraw(lease):
+                if self.unstarted.withdraw(lease):
                     self._release(lease)
             elif end is End.TIMED_OUT:
                 self._stop(lease.key, TimedOut("the attempt timed out"))
@@ -939,19 +705,18 @@ class Session:
                 self.stopping.lost(lease.key, now, unconfirmed_s=lease.duration)
         if self._worker.sharing is not None:
             self._release_crossed(now)
-        while self._waiting and now - self._waiting[0][0].received > START_WITHIN:
-            self._release(self._waiting.popleft()[0])
+        for lease in self.unstarted.take_overdue(now, START_WITHIN):
+            self._release(lease)
 
     def _stop_drained(self) -> None:
         """Stops the running attempts once the drain deadline has passed."""
-        late = self._drain_time is not None and self._clock() >= self._drain_time
-        if late and self._abort_time is None:
+        if self.draining.must_stop(self._clock()):
             if self._running or self._shard == HOME:
                 log.info("the drain deadline has passed; stopping running attempts")
             self._stop_all()
 
     def _stop_all(self) -> None:
-        self._abort_time = self._clock() + ABORT_WITHIN
+        self.draining.stopped(self._clock())
         for key in list(self._running):
             self._stop(key, Draining("the worker is shutting down immediately"))
         self.wake_up()
@@ -975,7 +740,8 @@ class Session:
         return not (self.table or self._running or self._unacknowledged)
 
     def _may_rest(self) -> bool:
-        return self._connection.pace is not None and self._drain_reason is None and self._is_idle()
+        is_paced = self._connection.pace is not None
+        return is_paced and self.draining.reason is None and self._is_idle()
 
     def _end_rest(self) -> None:
         if self._rest is not None and not self._may_rest():
@@ -989,20 +755,15 @@ class Session:
         return RESTING_TICK if self._may_rest() else TICK
 
     def _is_done(self) -> bool:
-        return self._drain_reason is not None and self._worker.is_drained()
+        return self.draining.reason is not None and self._worker.is_drained()
 
     def is_drained(self) -> bool:
-        if self._closed:
-            return True
-        if self._abort_time is not None and self._clock() >= self._abort_time:
-            return True
-        is_working = len(self._running) > len(self.stopping.stuck)
-        if self._drain_reason is None or is_working or self._waiting or self._unconfirmed:
-            return False
-        if self._drained_since is None:
-            self._drained_since = self._clock()
-        alone = self._clock() - max(self._drained_since, self._connection.frame_time)
-        return not self._unacknowledged or alone >= REPORT_WITHIN
+        return self._closed or self.draining.is_over(
+            self._clock(),
+            is_working=len(self._running) > len(self.stopping.stuck) or bool(self.unstarted),
+            has_reports=bool(self._unacknowledged),
+            heard=self._connection.frame_time,
+        )
 
     def _wake_if_due(self) -> None:
         """Wakes the `_write` task if a frame is due before the task would wake up by itself.
@@ -1010,7 +771,7 @@ class Session:
         Waking it after every change would waste loop iterations, because many runs can start and
         end between two frames. While the worker drains, the task is always woken.
         """
-        if self._drain_reason is not None or self._next_due() < self._writer_wake_time:
+        if self.draining.reason is not None or self._next_due() < self._writer_wake_time:
             self.wake_up()
 
     def wake_up(self) -> None:

@@ -19,12 +19,14 @@ from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
 from tocsin.worker import _token_expiry
 from tocsin.worker._assigned import Assigned
-from tocsin.worker._connection import HOME, RESTING_TICK, TICK
+from tocsin.worker._connection import GOODBYE_WITHIN, HOME, RESTING_TICK, TICK
 from tocsin.worker._flow_control import StartWindow
+from tocsin.worker._identity import Identity
 from tocsin.worker._lease import Key, Lease
+from tocsin.worker._peers import Attempt
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import Ended
-from tocsin.worker._session import GOODBYE_WITHIN, Attempt, Identity, Session
+from tocsin.worker._session import Session
 from tocsin.worker._sharing import Sharing
 
 log = logging.getLogger("tocsin.worker")
@@ -193,13 +195,13 @@ class ShardSessions:
         for session in self._sessions.values():
             session.wake_up()
 
-    def supersede(self, source: Session, keys: Collection[Key]) -> None:
-        """Ends the older leases that sessions other than `source` hold on the runs in `keys`.
+    def supersede(self, source: int, keys: Collection[Key]) -> None:
+        """Ends the older leases that shards other than `source` granted on the runs in `keys`.
 
-        Such a lease was granted by another shard, before the run's namespace moved.
+        Such a lease was granted before the run's namespace moved.
         """
-        for session in self._sessions.values():
-            if session is not source:
+        for shard, session in self._sessions.items():
+            if shard != source:
                 session.supersede(keys)
 
     def balance(self) -> None:
@@ -209,7 +211,8 @@ class ShardSessions:
         now, sessions = self._clock(), self._sessions.values()
         before = [session.share.credit for session in sessions]
         taken = sum(session.taken_slots(now) for session in sessions)
-        unbegun = taken - self.running_count() + sum(each.count_unbegun() for each in sessions)
+        queued = sum(each.unstarted.count_unbegun() for each in sessions)
+        unbegun = taken - self.running_count() + queued
         free = self.start_window.free(self._identity.slots - taken, unbegun)
         self.sharing.balance(free, now, self.start_window.portion())
         for session, credit in zip(sessions, before, strict=True):
