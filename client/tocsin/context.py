@@ -319,6 +319,11 @@ class Control:
         """Whether what the attempt prints belongs in its log."""
         return False
 
+    @property
+    def echoes(self) -> bool:
+        """Whether the attempt's log is copied to the worker's."""
+        return False
+
     def remaining(self) -> float:
         """Seconds until the attempt timeout."""
         return float("inf")

@@ -96,7 +96,10 @@ class _Run:
                 files = [os.open(os.devnull, os.O_RDONLY)]
                 stack.callback(os.close, files[0])
             else:
-                file = stack.enter_context(tempfile.TemporaryFile())
+                try:
+                    file = stack.enter_context(tempfile.TemporaryFile())
+                except OSError:  # A read-only container still has shared memory.
+                    file = stack.enter_context(tempfile.TemporaryFile(dir="/dev/shm"))
                 file.write(stdin)
                 file.seek(0)
                 files = [self._owned(file.fileno())]

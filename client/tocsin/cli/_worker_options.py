@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import logging
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -65,6 +64,16 @@ def serving_options(command: _F) -> _F:
     """Adds the options that every worker has. `run_worker` applies them."""
     option = functools.partial(click.option, expose_value=False, callback=_keep)
     for add in (
+        option(
+            "--echo-output/--no-echo-output",
+            default=None,
+            help="Also copy run logs to this worker's log.  [default: $TOCSIN_ECHO_OUTPUT, or no]",
+        ),
+        option(
+            "--log-format",
+            type=click.Choice(["text", "json"]),
+            help="Format of this worker's log.  [default: $TOCSIN_LOG_FORMAT, or text]",
+        ),
         option(
             "--health-port",
             metavar="[ADDRESS:]PORT",
@@ -134,10 +143,12 @@ def encodable(context: click.Context, option: click.Parameter, value: Any) -> An
 def start_logging() -> None:
     """Logs to stderr, and exports spans if the environment asks for it."""
     from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
+    from tocsin.worker import _logging, _settings  # noqa: PLC0415 - needs grpc
 
-    logging.basicConfig(
-        level=logging.INFO, stream=sys.stderr, format="%(asctime)s %(levelname)s %(message)s"
-    )
+    given = click.get_current_context().meta.get(_GIVEN, {}).get("log_format")
+    console = logging.StreamHandler()
+    console.setFormatter(_logging.formatter(_settings.effective("log_format", given)))
+    logging.basicConfig(level=logging.INFO, handlers=[console])
     spans.export_if_configured()
 
 

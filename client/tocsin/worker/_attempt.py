@@ -284,6 +284,10 @@ class Attempt(Control):
             return chosen
         return self.captures_logging or self._known_handler().in_process
 
+    @property
+    def echoes(self) -> bool:
+        return self.uploader is not None and self.uploader.echoes
+
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         if self.uploader is not None:
             self.uploader.write(self._lease, data, in_report=in_report)
@@ -294,7 +298,9 @@ class Attempt(Control):
             tees = self._tees = {}
         if key not in tees:
             to_log = functools.partial(_printing.log_text, self.log) if is_text else self.log
-            tees[key] = _printing.Tee(write, to_log if self.captures_printing else None)
+            tees[key] = _printing.Tee(
+                write, to_log if self.captures_printing else None, self.echoes
+            )
         tees[key].feed(data)
 
     def _finish_printing(self) -> None:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from tocsin._log_format import JsonFormatter
 from tocsin.worker import _helper_threads, _printing
 from tocsin.worker._environment import environment
 from tocsin.worker._output import LOG_FORMAT
@@ -31,9 +32,11 @@ from tocsin.worker._text import encodable
 
 CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 
+log = logging.getLogger("tocsin.worker")
+
 _FORMATTER = logging.Formatter(LOG_FORMAT)
 _STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
-_OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
+_OWN_LOGGERS = tuple(map(logging.getLogger, ("tocsin", "tocsin.worker", "tocsin.output")))
 # This logger detects the `dictConfig` option `disable_existing_loggers`: no configuration names it,
 # so nothing else disables it. `_keep_enabled` uses it to tell whether Tocsin's loggers were
 # disabled by that option or on purpose.
@@ -80,16 +83,27 @@ _lock = threading.Lock()
 _local = threading.local()
 
 
-def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
+def formatter(log_format: str | None) -> logging.Formatter:
+    """Returns the formatter for a worker's own log. For JSON, Python's warnings become records."""
+    if log_format != "json":
+        return logging.Formatter(CONSOLE_FORMAT)
+    logging.captureWarnings(True)
+    return JsonFormatter()
+
+
+def print_by_default(form: logging.Formatter = _FORMATTER) -> None:
     """Prints records of level INFO and above to stderr if no log handler takes them.
 
     It does nothing if the root logger already has handlers.
     """
     install()
     if logging.root.handlers:
+        forms = {type(each.formatter) for each in logging.root.handlers}
+        if isinstance(form, JsonFormatter) and JsonFormatter not in forms:
+            log.warning("the log format json has no effect: this program has its own log handlers")
         return
     _state.console = logging.StreamHandler()
-    _state.console.setFormatter(logging.Formatter(line_format))
+    _state.console.setFormatter(form)
     if logging.root.level == logging.WARNING or logging.root.level is _RUN_LOGS_ONLY:
         logging.root.setLevel(_BY_DEFAULT)
 

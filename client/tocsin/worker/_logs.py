@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 from tocsin._runlog import APPEND_MANY_PATH, APPEND_PATH, BATCH_CHUNKS_MAX, CHUNK_BYTES, web_access
 from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound, Unavailable
+from tocsin.worker._echo import Echo
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._output import RESULT_BYTES_MAX
 from tocsin.worker._pace import Pace, woken
@@ -59,6 +60,7 @@ log = logging.getLogger("tocsin.worker")
 class _Log:
     lease: Lease
     spool: Spool
+    echo: Echo | None
     due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
     ended: float | None = None
     # Whether everything in this log was also written to the output excerpt in the attempt's report.
@@ -98,12 +100,14 @@ class Uploader:
 
     Attributes:
         pace: returns the worker's pace. A paced worker keeps no idle connection for its logs.
+        echoes: whether logs are also copied to the worker's own log.
     """
 
     def __init__(
         self, pool: Callable[[], Router], find_urls: Callable[[Router, float], Awaitable[list[str]]]
     ) -> None:
         self.pace: Callable[[], Pace | None] = lambda: None
+        self.echoes = False
         self._wake: Callable[[], object] | None = None  # set while the thread rests
         self._find_urls = find_urls
         self._new_pool = pool
@@ -130,6 +134,8 @@ class Uploader:
             entry = self._logs.get(lease.key) or self._begin(lease)
             entry.in_report &= in_report
             entry.spool.write(data)
+        if entry.echo is not None:
+            entry.echo.write(data)
 
     def has(self, lease: Lease) -> bool:
         return lease.key in self._logs
@@ -152,7 +158,8 @@ class Uploader:
             ended = [entry for entry in self._logs.values() if entry.lease.finished]
             for entry in ended[: LOGS_MAX // 10]:
                 self._drop(entry)
-        entry = self._logs[lease.key] = _Log(lease, Spool(self._budget))
+        echo = Echo(lease) if self.echoes else None
+        entry = self._logs[lease.key] = _Log(lease, Spool(self._budget), echo)
         self._end_rest()
         if self._thread is None:
             thread = threading.Thread(
@@ -231,6 +238,8 @@ class Uploader:
         if entry.ended is None:
             with self._lock:  # taking the lock waits for any `write` in progress
                 entry.ended = now
+            if entry.echo is not None:
+                entry.echo.write(b"", final=True)
         if now - entry.ended > GIVE_UP_S or (entry.in_report and _fits_excerpt(spool)):
             self._drop(entry)
             return False

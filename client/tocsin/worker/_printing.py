@@ -24,11 +24,12 @@ Write = Callable[[bytes], object]
 class Tee:
     """Masks one stream of an attempt, and sends it to the worker's output and to the run log.
 
-    Text that may be the start of a secret is held back until the next write.
+    Text that may be the start of a secret is held back until the next write. If the run log is
+    echoed, text that goes there is not also written to the worker's output.
     """
 
-    def __init__(self, write: Write, log: Write | None) -> None:
-        self._write = write
+    def __init__(self, write: Write, log: Write | None, echoed: bool = False) -> None:
+        self._write: Write = (lambda _: None) if echoed and log is not None else write
         self._log = log
         self._revealed = LiveMasker(revealed)
         self._environment = LiveMasker(environment)

@@ -41,7 +41,7 @@ from tocsin.types import AttemptDetails
 from tocsin.worker import _logging, _telemetry
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
-from tocsin.worker._output import LOG_FORMAT, Output
+from tocsin.worker._output import Output
 from tocsin.worker._printing import Tee
 from tocsin.worker._secrets import Secrets, revealed
 from tocsin.worker._text import text_of, traceback_of
@@ -147,7 +147,7 @@ def _run_child(
     )
     outcome: dict[str, Any] = {}
     to_log = output.add if work.captures_printing else None
-    tees = [Tee(functools.partial(_relay, file), to_log) for file in (1, 2)]
+    tees = [Tee(functools.partial(_relay, file), to_log, control.echoes) for file in (1, 2)]
     ours, theirs = socket.socketpair()
     ours.setblocking(True)
     theirs.setblocking(True)
@@ -247,7 +247,7 @@ def main() -> None:
     multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
     work = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the worker
     importing.clear()
-    _logging.print_by_default(LOG_FORMAT)
+    _logging.print_by_default()
     _call(work, pipe)
     # Threads and pools that the handler left open must not keep the attempt running.
     for child in multiprocessing.active_children():

@@ -9,9 +9,24 @@ from typing import Any
 from tocsin.errors import ConfigError
 from tocsin.worker import _health
 
+
+def _log_format(value: object) -> object:
+    if value not in ("text", "json"):
+        raise ValueError("expected text or json")
+    return value
+
+
+def _switch(value: object) -> bool:
+    if (word := str(value).lower()) not in ("1", "true", "0", "false"):
+        raise ValueError("expected true, false, 1 or 0")
+    return word in ("1", "true")
+
+
 # By the name of `Worker`'s argument, the function that parses its value or raises ValueError.
 PARSERS: Mapping[str, Callable[[Any], Any]] = {
     "health_port": _health.address,
+    "log_format": _log_format,
+    "echo_output": _switch,
 }
 
 

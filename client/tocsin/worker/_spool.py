@@ -118,6 +118,16 @@ class Spool:
                 file.close()
 
 
+def folder_problem() -> str:
+    """Returns why logs cannot be held in the temporary folder, or an empty string."""
+    try:
+        with tempfile.TemporaryFile():
+            is_full = shutil.disk_usage(tempfile.gettempdir()).free < DISK_FREE_MIN
+    except OSError:
+        return "there is no writable temporary folder"
+    return f"{tempfile.gettempdir()} has less than 1 GiB free" if is_full else ""
+
+
 def _place(offset: int) -> tuple[int, int]:
     """Returns a log offset's position in the file, and the room up to the end of that part.
 

@@ -42,6 +42,7 @@ from tocsin.worker import (
     _process,
     _settings,
     _signals,
+    _spool,
     _variables,
 )
 from tocsin.worker._application import Application
@@ -118,6 +119,10 @@ class Worker(Application):
         secrets_dir: The folder in which `Context.secret` reads `<namespace>/<name>`.
         health_port: Answer `/livez` and `/readyz` on this port of loopback, or at an address such
             as `"0.0.0.0:8080"`. Default: `TOCSIN_HEALTH_PORT`, or else no port.
+        log_format: `text` or `json`, for what `run` logs if the program has no log handlers.
+            Default: `TOCSIN_LOG_FORMAT`, or else `text`.
+        echo_output: Also log each line of the run logs, with its run's name, to the logger
+            `tocsin.output`. Default: `TOCSIN_ECHO_OUTPUT`, or else False.
 
     Raises:
         ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
@@ -154,14 +159,17 @@ class Worker(Application):
         capture_printing: bool | None = None,
         max_stuck: int | None = None,
         health_port: int | str | None = None,
+        log_format: Literal["text", "json"] | None = None,
+        echo_output: bool | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         Lifetime(max_runs, max_memory, max_stuck)  # built only to validate the limits
-        _settings.parsed("health_port", health_port)
-        self.health_port = health_port
+        self.health_port, self.log_format, self.echo_output = health_port, log_format, echo_output
+        for name in ("health_port", "log_format", "echo_output"):
+            _settings.parsed(name, getattr(self, name))
         self.max_stuck = max_stuck
         self.max_runs = max_runs
         self.max_memory = max_memory
@@ -384,7 +392,9 @@ class Worker(Application):
             require_real_threads()
             resolve(self.endpoints, self.credentials)
             self._secrets()
-            _logging.print_by_default()
+            _logging.print_by_default(
+                _logging.formatter(_settings.effective("log_format", self.log_format))
+            )
             if threading.current_thread() is threading.main_thread():
                 self._returned = returned
             with self._collector.running():
@@ -418,6 +428,13 @@ class Worker(Application):
     async def _serve(self, stop: asyncio.Event | None) -> None:
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Router(nodes(), pings_rarely=True), log_urls), FLUSH_S
+        logs.echoes = bool(_settings.effective("echo_output", self.echo_output))
+        if (self.capture_logging or self.capture_printing) and (why := _spool.folder_problem()):
+            log.warning(
+                "%s, so long run logs can lose output: mount a writable volume with over 1 GiB "
+                "free, and set TMPDIR to it",
+                why,
+            )
         session = self._open(lambda: Router(nodes(), pings_rarely=True), logs=logs)
         logs.pace = session.home.pace
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
