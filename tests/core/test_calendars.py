@@ -170,7 +170,8 @@ def test_until_it_is_reached_a_job_neither_fires_nor_is_edited(m: Machine) -> No
         c.ResumeJob(m.request(), *named, (), plan),
     ):
         assert m.refused(command) is Reason.STALE_PLAN, command
-        assert m.apply(command)[0].message.endswith(f"the update of calendar {DAYS}")
+    [refused] = m.apply(c.ResumeJob(m.request(), *named, (), plan))
+    assert refused.message == f"job {NAME} is waiting for the update of calendar {DAYS}"
     reached: Job = m.done(step(m))
     assert reached.version == m.state.index
     assert bulk.holding(m.state, reached) is None
