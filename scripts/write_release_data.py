@@ -62,6 +62,8 @@ else:
 
 if c.SCHEMA >= 9:
     from tocsin_node.core.rules.events import notifications
+
+    MODULES += (m.base, m.features, m.jobs, m.runs)
 elif c.SCHEMA >= 6:
     from tocsin_node.core.rules import notifications
 

@@ -29,6 +29,7 @@ from tocsin_node.core.store import (
     usage,
 )
 from tocsin_node.core.store.due import Due
+from tocsin_node.core.store.features import FeatureState
 from tocsin_node.core.store.run_index import Finished, RunIndex
 from tocsin_node.core.store.shelves import Shelf
 from tocsin_node.core.store.state import State
@@ -121,7 +122,7 @@ def passing(m: Machine, name: str, number: int) -> None:
 def weight(one: Any) -> int:
     """Entries in all containers that can be reached, and in the ledgers."""
     if isinstance(one, State):
-        return sum(weight(getattr(one, name)) for name in State.__slots__)
+        return sum(weight(getattr(one, name)) for name in State.__slots__ + FeatureState.__slots__)
     if isinstance(one, ledger.Ledger):
         return len(one.ranges) + len(one.spans)
     if isinstance(one, RunIndex):

@@ -49,7 +49,7 @@ BOUNDS = {
     "batch.BYTES_MAX": Bound(150),
     "batch.COMMANDS_MAX": Bound(4),
     "machine.IN_FLIGHT_MAX": Bound(1),
-    "model.CHILDREN_MAX": Bound(5),
+    "model.features.CHILDREN_MAX": Bound(5),
     "movement.MESSAGE_CHARS_MAX": Bound(20),
     "movement.NAMESPACES_MAX": Bound(3),
     "rules.auth.access.PATTERNS_MAX": Bound(1),
@@ -197,7 +197,7 @@ EXEMPT = {
         "machine._KEEPS_RULES",
         "rules.by_request.cancel_retry._RETRIES_WHEN_DUE",
     ],
-    "a unit": ["model.DAY_MS", "model.SECOND_MS"],
+    "a unit": ["model.base.DAY_MS", "model.base.SECOND_MS"],
     "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],
     "a marker": [
         "rules.resources.capacity.UNLIMITED",
@@ -223,7 +223,7 @@ EXEMPT = {
 }
 
 _IMPORT = re.compile(r"^from (tocsin_node[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE)
-_CONSTANT = re.compile(r"\b([A-Z_]+)\b(?: as (\w+))?")
+_CONSTANT = re.compile(r"(\b[A-Z_]+\b|^\*)(?: as (\w+))?")
 
 
 @contextmanager
@@ -266,7 +266,8 @@ def _probes(name, users):
 def _users(module, constant):
     """Yields each module that has the constant, and its name there."""
     yield importlib.import_module(module), constant
-    for user, alias in _importers().get((module, constant), ()):
+    gatherers = [(user, constant) for user, _ in _importers().get((module, "*"), ())]
+    for user, alias in [*_importers().get((module, constant), ()), *gatherers]:
         if not user.startswith("tests.") or user in sys.modules:
             yield from _users(user, alias)
 

@@ -1,4 +1,4 @@
-"""The replicated records about the cluster itself. As in model.py, field order is stored format."""
+"""The replicated records about the cluster itself. As in model/, field order is stored format."""
 
 from __future__ import annotations
 

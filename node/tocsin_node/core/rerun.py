@@ -99,9 +99,7 @@ class Rerun(Record, frozen=True):
     time_ms: int
     # The backfilled job comes first. Every other job is listed after the jobs that it needs.
     jobs: tuple[RerunJob, ...]
-    is_repair: Annotated[bool, Since(7)] = (
-        False  # False for a backfill; see rules/pipelines/repairs.py
-    )
+    is_repair: Annotated[bool, Since(7)] = False  # False for a backfill; see pipelines/repairs.py
 
     @property
     def listed(self) -> tuple[RerunJob, ...]:

@@ -33,7 +33,7 @@ class Series(Record, frozen=True):
     shape: tuple[int, int, int]
     is_merged: bool = False  # as in `Period`
     is_handled: Annotated[bool, Since(9)] = (
-        False  # They count as successes; see rules/recovery/handled.py.
+        False  # They count as successes; see recovery/handled.py.
     )
 
     def between(self, after_ms: int, until_ms: int) -> range:

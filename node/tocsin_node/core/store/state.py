@@ -1,14 +1,14 @@
 """The replicated state, with the indexes that answer the leader's questions quickly.
 
-State holds the fields, lookups and simple setters. Changes that affect several indexes are
-functions in jobs.py, runs.py, history.py and keys.py. Only machine.py and the code it
-calls change replicated data. Indexes are never replicated; a restore rebuilds them.
+`State` has the core's fields, and inherits the features' from features.py. Changes that affect
+several indexes are functions in jobs.py, runs.py, history.py and keys.py. Only machine.py and the
+code it calls change replicated data. Indexes are never replicated; a restore rebuilds them.
 Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import attrgetter
@@ -16,59 +16,30 @@ from typing import NamedTuple, TypeVar
 
 from tocsin_node.core import schemas
 from tocsin_node.core.access import Actor
-from tocsin_node.core.cluster_records import Alarm, Restored, Term, TimeBase
+from tocsin_node.core.cluster_records import Term, TimeBase
 from tocsin_node.core.command import Decision
-from tocsin_node.core.incidents import OpenIncidents
 from tocsin_node.core.model import (
     CHILD_MARK,
-    BulkOperation,
-    ByteLimits,
-    Calendar,
-    CalendarSpec,
     Dropped,
     Extra,
     Fence,
-    FinishDeadline,
     Job,
     JobSpec,
-    LastRun,
-    Limits,
     Origin,
-    Pause,
     Run,
     RunProgress,
     Scope,
     ScopeKind,
-    ScopeLimits,
-    UsedKeys,
-    ZoneRules,
 )
-from tocsin_node.core.rerun import Rerun
-from tocsin_node.core.shares import Holdings
-from tocsin_node.core.silence import PauseTimes, Withheld
-from tocsin_node.core.store.access import Access
-from tocsin_node.core.store.alerts import Alerts
-from tocsin_node.core.store.children import Families, Roster
-from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.due import Due
-from tocsin_node.core.store.extras import Extras
+from tocsin_node.core.store.features import FeatureState
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
 from tocsin_node.core.store.interning import Interner
-from tocsin_node.core.store.keyed import KeyedRuns
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
-from tocsin_node.core.store.links import Links
-from tocsin_node.core.store.moves import Moves
-from tocsin_node.core.store.pauses_and_deadlines import EndTimes
-from tocsin_node.core.store.relay import Relay
-from tocsin_node.core.store.removed import RemovedJobs
 from tocsin_node.core.store.requests import Requests
-from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
-from tocsin_node.core.store.sharding import Sharding
-from tocsin_node.core.store.transfers import Transfers
-from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
 TERMS_MAX = 1_000  # how many of the newest Raft terms are recorded
@@ -117,7 +88,7 @@ class _ByJob:
         return default if own is None else self._field(own)
 
 
-class State:
+class State(FeatureState):
     """The state after applying the log up to and including entry `index`.
 
     Args:
@@ -127,106 +98,15 @@ class State:
 
     # Without slots, CPython looks attributes up more slowly in an object with over 30 of them.
     __slots__ = (
-        "access",
-        "active",
-        "alarms",
-        "alerts",
-        "alone_index",
-        "backup_time_ms",
-        "base",
-        "beginnings",
-        "byte_limits",
-        "calendar_jobs",
-        "calendar_uses",
-        "calendar_versions",
-        "calendars",
-        "captures",
-        "changed_calendars",
-        "changed_gates",
-        "changed_jobs",
-        "changed_runs",
-        "changed_wide",
-        "changed_zones",
-        "counters",
-        "deadlines",
-        "dependants",
-        "dismissed",
-        "dropped_events",
-        "dropped_runs",
-        "due",
-        "edits",
-        "end_times",
-        "ended",
-        "entry_events",
-        "extras",
-        "failed",
-        "failed_count",
-        "failing",
-        "families",
-        "feed",
-        "fences",
-        "finished",
-        "gates",
-        "has_edits",
-        "incarnation",
-        "incidents",
-        "index",
-        "interner",
-        "jobs",
-        "jobs_by_namespace",
-        "key_leases",
-        "key_limits",
-        "keyed",
-        "last_runs",
-        "leases",
-        "ledger",
-        "limits",
-        "links",
-        "loaded_templates",
-        "moves",
-        "namespace_leases",
-        "needed_by",
-        "outages",
-        "pause_times",
-        "pauses",
-        "pending",
-        "queue_leases",
-        "relay",
-        "removed",
-        "reported",
-        "requests",
-        "reruns",
-        "restored",
-        "retention",
-        "roster",
-        "run_drops_left",
-        "run_indexes",
-        "runs",
-        "runs_by_job",
-        "schema",
-        "sharding",
-        "strays",
-        "streaks",
-        "subscriptions",
-        "term",
-        "terms",
-        "time_ms",
-        "tombstones",
-        "transfers",
-        "tzdata",
-        "untriggered",
-        "usage",
-        "used_keys",
-        "versions",
-        "waiting",
-        "wide",
-        "wide_active",
-        "withheld",
-        "zone_rules",
-        "zones",
-    )
+        "active", "base", "beginnings", "captures", "changed_jobs", "changed_runs", "due", "edits",
+        "ended", "feed", "fences", "finished", "has_edits", "incarnation", "index", "interner",
+        "jobs", "leases", "ledger", "loaded_templates", "pending", "requests", "run_indexes",
+        "runs", "runs_by_job", "schema", "term", "terms", "time_ms", "tombstones", "untriggered",
+        "versions", "waiting",
+    )  # fmt: skip
 
     def __init__(self, on_names: Callable[[Collection[str]], None] = lambda names: None) -> None:
+        # -- the log, and cluster time
         # The last applied entry's Raft index plus `sharding.index_offset`. Every log index that is
         # stored in the state includes that offset.
         self.index = 0
@@ -234,84 +114,19 @@ class State:
         self.schema = 1  # the newest command schema that every member supports
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
         self.incarnation = ""  # changes when the cluster is founded or restored
-        self.restored: Restored | None = None  # the latest restore from a backup
-        self.outages: tuple[
-            tuple[int, int], ...
-        ] = ()  # oldest first; see rules/recovery/outages.py
         self.time_ms = 0  # cluster time: the newest timestamp of any applied log entry
         self.base: TimeBase | None = None  # the source of cluster time
-        self.tzdata = ""  # release of the time zone database that the cluster plans with
-        self.limits = Limits()
-        self.byte_limits = ByteLimits()
+
+        # -- jobs, runs, fences and requests
         self.jobs: dict[str, Job] = keep_hashes({})
         self.runs: dict[str, Run] = keep_hashes({})  # in order of creation
         # Past definitions that something still refers to, by job name and version.
         self.versions = PastVersions()
-        self.requests = Requests(on_names)
-        self.retention = Retention()
-        self.removed = RemovedJobs()
         self.fences = Fences()
-        self.access = Access()
-        self.transfers = Transfers()
-        self.roster = Roster()
-        self.sharding = Sharding()
-        self.moves = Moves()
-        self.relay = Relay()
-        self.gates: dict[Scope, ScopeLimits] = {}
-        self.pauses: dict[str, Pause] = {}  # by job
-        self.pause_times: dict[str, PauseTimes] = {}  # by job; see rules/pauses/silence.py
-        # The events whose delivery a pause has delayed, by job, or under "" for cluster alarms. See
-        # rules/events/withheld.py.
-        self.withheld: dict[str, tuple[Withheld, ...]] = {}
-        self.deadlines: dict[str, FinishDeadline] = {}  # `finish_within` deadlines, by run or job
-        self.calendars: dict[str, Calendar] = {}  # by name
-        self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
-        self.wide: dict[int, BulkOperation] = {}  # active and recently ended bulk operations, by id
-        self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
-        self.zones: dict[str, str] = {}  # the current tzdata release of each zone in use
-        self.zone_rules: dict[tuple[str, str], bytes] = {}  # by time zone and tzdata release
-        self.run_drops_left = 0  # how many more finished runs the current log entry may evict
-        # For each job that has had a failed run and no success since, the log index of the first
-        # such failure. It is maintained only while there are subscriptions.
-        self.failing: dict[str, int] = {}
-        self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
-        # By job, the subscriptions with `after_failures` that were notified of its current
-        # failures.
-        self.reported: dict[str, tuple[str, ...]] = {}
-        # The cluster's alarms by kind. They are kept only while a subscription watches alarms.
-        self.alarms: dict[str, Alarm] = {}
-        self.backup_time_ms = 0  # of the newest recorded backup; only the home shard has it
-        self.incidents = OpenIncidents()
-        self.dropped_events: dict[str, Dropped] = {}  # by subscription
-        self.dropped_runs: dict[str, Dropped] = {}  # by job, the failed triggered runs that it lost
-        self.last_runs: dict[str, tuple[LastRun, ...]] = keep_hashes({})  # see last_runs.py
-        # By job, the failed nominal times that an operator chose not to repair.
-        self.dismissed: dict[str, tuple[int, ...]] = {}
-        # A cache that lets similar runs of the current log entry share one `Origin` and one initial
-        # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a
-        # triggered one.
-        self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
-        self.entry_events = 0  # how many notifications the current log entry has created
-        self.captures = 0  # how many snapshots this process has begun; see `Ledger.epoch`
-        # The job definitions, without payloads, that have been read so far from a snapshot or from
-        # a moved namespace's data. The job rows that follow refer to them by position. The list is
-        # cleared after loading.
-        self.loaded_templates: list[JobSpec] = []
-        self.interner = Interner()
-        self.changed_gates: dict[Scope, None] = {}
-        # The runs and jobs that the current entry has changed. None means removed.
-        self.changed_runs: dict[str, Run | None] = {}
-        self.changed_jobs: dict[str, Job | None] = {}
-        # For the archive: the runs that the current entry ended and the definitions that it stored,
-        # even if it has also evicted or replaced them. A move adds nothing.
-        self.ended: list[Run] = []
-        self.edits: list[Edit] = []
-        self.has_edits = False  # whether this entry changed a job other than by firing it
-        self.changed_calendars: OrderedSet = {}
-        self.changed_wide: dict[int, None] = {}
-        self.changed_zones: dict[tuple[str, str], None] = {}  # zone rules that this entry stored
-        # -- indexes
-        self.jobs_by_namespace = Holdings()
+        self.requests = Requests(on_names)
+
+        # -- indexes of jobs and runs
+        self.due = Due(self.jobs, on_names)
         self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job; see `index_of`
         self.ledger = _Ledgers(self.jobs, self.run_indexes)
         self.runs_by_job = _ByJob(self.run_indexes, "runs")
@@ -321,45 +136,31 @@ class State:
         self.waiting: dict[str, RunIndex] = keep_hashes({})  # runs in PENDING or RETRY_WAIT
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
-        self.families = Families()
-        self.keyed = KeyedRuns()
-        self.used_keys: dict[str, UsedKeys] = {}  # by job
-        # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
-        # The leased runs in `strays` are counted too.
-        self.key_limits: dict[Scope, Counter[int]] = {}
-        # `RunIndex.failed` of each job that has a failed run: there, in `extras` or in `last_runs`.
-        self.failed: dict[str, Names] = {}
-        self.failed_count = 0
-        self.alerts = Alerts(self.jobs)
-        self.end_times = EndTimes(self.pauses, self.deadlines, self.gates)
         self.tombstones: OrderedSet = {}  # deleted jobs that still have runs
-        # By job name, the jobs that list that job in `after`.
-        self.dependants: dict[str, OrderedSet] = {}
-        # By job name, the jobs that list that job in `needs`.
-        self.needed_by: dict[str, OrderedSet] = {}
-        self.links = Links()
-        # By the name of a job or namespace, the subscriptions that watch it.
-        self.subscriptions: dict[str, OrderedSet] = {}
-        # By calendar name, the jobs that use that calendar.
-        self.calendar_jobs: dict[str, OrderedSet] = {}
-        # The active bulk operations by id, oldest first.
-        self.wide_active: dict[int, BulkOperation] = {}
-        # The number of references to each calendar version, by calendar name and version.
-        self.calendar_uses: Counter[tuple[str, int]] = Counter()
-        self.usage = Usage()
-        self.extras = Extras(self.usage, self.versions)
-        kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
-        self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
-        self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
-        # The log index of the newest grant that was made under a concurrency limit of one, in any
-        # scope. rules/resources/limits.py uses it to refuse a second grant in the same entry and
-        # scope.
-        self.alone_index = 0
-        # By run, the concurrency key and limit of each leased run whose job was deleted or has
-        # changed its key.
-        self.strays: dict[str, tuple[Scope, int]] = {}
         self.feed = ChangeFeed(self.runs)
-        self.due = Due(self.jobs, on_names)
+        self.interner = Interner()
+
+        # -- the current log entry
+        # The runs and jobs that the current entry has changed. None means removed.
+        self.changed_runs: dict[str, Run | None] = {}
+        self.changed_jobs: dict[str, Job | None] = {}
+        # For the archive: the runs that the current entry ended and the definitions that it stored,
+        # even if it has also evicted or replaced them. A move adds nothing.
+        self.ended: list[Run] = []
+        self.edits: list[Edit] = []
+        self.has_edits = False  # whether this entry changed a job other than by firing it
+        # A cache that lets similar runs of the current log entry share one `Origin` and one initial
+        # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a
+        # triggered one.
+        self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
+
+        # -- snapshots
+        self.captures = 0  # how many snapshots this process has begun; see `Ledger.epoch`
+        # The job definitions, without payloads, that have been read so far from a snapshot or from
+        # a moved namespace's data. The job rows that follow refer to them by position. The list is
+        # cleared after loading.
+        self.loaded_templates: list[JobSpec] = []
+        super().__init__(self.jobs, self.versions)
 
     # -- queries
 
@@ -418,19 +219,6 @@ class State:
         kind, name = scope
         counter = (self.run_indexes if kind is ScopeKind.JOB else self.counters[kind]).get(name)
         return 0 if counter is None else counter.held
-
-    def calendars_of(self, spec: JobSpec) -> tuple[CalendarSpec, ...]:
-        """The calendars that a stored definition was planned under, as they were then."""
-        return tuple(
-            self.calendar_versions[named]
-            for named in zip(spec.exclusions, spec.calendars, strict=True)
-        )
-
-    def current_calendars(self, spec: JobSpec) -> tuple[int, ...] | None:
-        """The current versions of a definition's calendars; None if one is missing."""
-        found = [self.calendars.get(name) for name in spec.exclusions]
-        versions = tuple(each.version for each in found if each is not None)
-        return versions if len(versions) == len(found) else None
 
     def fence(self, resource: str) -> Fence | None:
         """The fence of a resource, unless it has expired."""
@@ -524,49 +312,3 @@ class State:
     def put_dropped(self, dropped: Dropped) -> None:
         self.dropped_events[dropped.job] = dropped
         self.changed_jobs[dropped.job] = self.jobs.get(dropped.job)
-
-    def put_pause(self, pause: Pause) -> None:
-        self.pauses[pause.job] = pause
-        self.end_times.add(pause)
-
-    def put_deadline(self, deadline: FinishDeadline) -> None:
-        self.deadlines[deadline.name] = deadline
-        self.end_times.add(deadline)
-
-    def put_gate(self, gate: ScopeLimits) -> None:
-        self.gates[gate.kind, gate.name] = gate
-        self.counters[gate.kind][gate.name].gate = gate
-        self.changed_gates[gate.kind, gate.name] = None
-        self.end_times.add(gate)
-
-    def drop_gate(self, scope: Scope) -> None:
-        del self.gates[scope]
-        kind, name = scope
-        self.counters[kind][name].gate = None
-        self.changed_gates[scope] = None
-
-    def spend(self, scope: Scope, gate: ScopeLimits) -> None:
-        """Stores a queue's or namespace's limits with a new level of their rate limit's bucket.
-
-        The settings are unchanged, so the scope is not added to `changed_gates`.
-        """
-        self.gates[scope] = self.counters[gate.kind][gate.name].gate = gate
-
-    def put_wide(self, change: BulkOperation) -> None:
-        self.wide[change.id] = change
-        if change.end_time_ms is None:
-            self.wide_active[change.id] = change
-        else:
-            self.wide_active.pop(change.id, None)
-        self.changed_wide[change.id] = None
-
-    def drop_wide(self, id_: int) -> None:
-        del self.wide[id_]
-
-    def put_zone_rules(self, rules: ZoneRules) -> None:
-        named = rules.key, rules.release
-        self.zone_rules[named] = rules.data
-        self.changed_zones[named] = None
-
-    def drop_zone_rules(self, named: tuple[str, str]) -> None:
-        del self.zone_rules[named]

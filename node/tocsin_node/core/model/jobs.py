@@ -1,0 +1,227 @@
+"""The core's records of a job: its definition, and which of its nominal times are decided."""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated
+
+import msgspec
+
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model.base import (
+    DAY_MS,
+    Record,
+)
+from tocsin_node.core.model.features import (
+    After,
+    AlertState,
+    FanOut,
+    Need,
+    Notify,
+    OnExcluded,
+    Param,
+)
+
+
+class ScheduleKind(enum.StrEnum):
+    CRON = "cron"
+    EVERY = "every"
+    AT = "at"
+
+
+class Overlap(enum.StrEnum):
+    """What a new occurrence does while a run of its job is leased or waits for a retry."""
+
+    SKIP = "skip"
+    QUEUE_ONE = "queue_one"
+    QUEUE_ALL = "queue_all"
+    CANCEL_RUNNING = "cancel_running"
+    ALLOW = "allow"
+
+
+class Misfire(enum.StrEnum):
+    """How to handle occurrences that are noticed more than the grace period after they were due."""
+
+    LATEST = "latest"
+    ALL = "all"
+    SKIP = "skip"
+
+
+class Schedule(Record, frozen=True):
+    """One schedule of a job. The `schedule` package evaluates it."""
+
+    kind: ScheduleKind
+    cron: str = ""
+    every_ms: int = 0
+    at_time_ms: int = 0
+    time_zone: str = "UTC"
+    dst_gap: str = "auto"  # auto | skip | next | shift
+    dst_fold: str = "auto"  # auto | first | second | both
+    start_time_ms: int | None = None
+    end_time_ms: int | None = None
+    # The tzdata release whose zone rules the schedule uses; see rules/definitions/zones.py. Empty
+    # if the schedule needs no zone rules, or was stored by a release that did not record them.
+    rules: str = ""
+    # A tzdata update can shift a local time across the job's mark. These two fields correct for
+    # that, as sorted UTC seconds. The times in `decided_s` must not fire, because their local times
+    # already fired under the old rules. The times in `late_s` must still fire, although the update
+    # moved them into the past.
+    decided_s: tuple[int, ...] = ()
+    late_s: tuple[int, ...] = ()
+    # The job's mark and the old tzdata release from which those corrections were computed.
+    mark_s: int = 0
+    decided_by: str = ""
+
+
+class RetryPolicy(Record, frozen=True):
+    max_attempts: int = 3
+    initial_backoff_ms: int = 10_000
+    multiplier_permille: int = 2_000  # an integer, so that replicas agree
+    max_backoff_ms: int = 3_600_000
+    non_retryable_errors: tuple[str, ...] = ()
+
+
+class JobSpec(Record, frozen=True):
+    """A job's definition. Each version of a job has one, which never changes."""
+
+    handler: str
+    payload: bytes = b""
+    content_type: str = "application/json"
+    queue: str = "default"
+    schedules: tuple[Schedule, ...] = ()
+    overlap: Overlap = Overlap.QUEUE_ONE
+    misfire: Misfire = Misfire.LATEST
+    misfire_grace_ms: int = 60_000
+    catchup_limit: int = 100
+    jitter_ms: int = 0
+    retry: RetryPolicy = RetryPolicy()
+    lease_duration_ms: int = 30_000
+    attempt_timeout_ms: int = DAY_MS
+    priority: int = 5
+    labels: tuple[tuple[str, str], ...] = ()  # sorted by key
+    start_deadline_ms: int | None = None  # how long after its due time a run may still start
+    max_runs: int = 0  # limit on `Job.run_count`; 0: none
+    max_concurrent_runs: int = 0  # 0: any number
+    concurrency_key: str = ""  # shared by jobs of one namespace
+    max_concurrent_per_key: int = 0
+    after: tuple[After, ...] = ()  # upstream jobs whose ended runs start this one
+    must_succeed_within_ms: int = 0  # raise an alert after this long without a success; 0: never
+    exclusions: tuple[str, ...] = ()  # calendars, namespace/calendar, sorted
+    on_excluded: OnExcluded = OnExcluded.SKIP
+    # the version of each calendar in `exclusions`, when last planned
+    calendars: tuple[int, ...] = ()
+    notify: Notify | None = None  # set for a subscription; see rules/events/notifications.py
+    description: Annotated[str, Since(5)] = ""
+    keep_runs: Annotated[int, Since(6)] = 0  # finished runs to keep; 0: `Limits.runs_per_job`
+    # How many of a run's attempts may be stopped by a worker that is shutting down (draining)
+    # without counting toward `max_attempts`.
+    uncounted_drains: Annotated[int, Since(6)] = 0
+    # A run is overdue this long after its nominal time; 0: no deadline.
+    finish_within_ms: Annotated[int, Since(6)] = 0
+    # Pause the job after this many failed runs in a row. 0 means never.
+    pause_after_failures: Annotated[int, Since(6)] = 0
+    start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
+    needs: Annotated[tuple[Need, ...], Since(6)] = ()  # upstream jobs that each run waits for
+    needs_timeout_ms: Annotated[int, Since(6)] = 0
+    params: Annotated[tuple[Param, ...], Since(6)] = ()
+    fan_out: Annotated[FanOut | None, Since(6)] = None  # splits each run into child runs
+
+    @property
+    def max_parallel(self) -> int:
+        return 0 if self.fan_out is None else self.fan_out.max_parallel
+
+    @property
+    def is_each_host(self) -> bool:
+        return self.fan_out is not None and not self.fan_out.count
+
+
+class Job(Record, frozen=True):
+    """A job's definition, and how far its schedule has been decided."""
+
+    name: str  # namespace/job
+    # The job's definition without its payload. Jobs with equal templates may share one object.
+    template: JobSpec
+    uid: int  # log index of its creation
+    version: int  # log index of its last change
+    create_time_ms: int
+    update_time_ms: int
+    anchor_time_ms: int  # `every` schedules without a start count from here; edits keep it
+    version_mark_time_ms: int  # the mark when the current version began
+    mark_time_ms: int  # every nominal time up to here is decided
+    next_time_ms: int | None = None  # next nominal time; None: no further one
+    due_time_ms: int | None = None  # `next_time_ms` plus jitter
+    paused: bool = False
+    pause_note: str = ""
+    deleted: bool = False  # a deleted job's record is kept until its last lease ends
+    run_count: int = 0  # occurrences that got their own run or were merged into another's
+    payload: bytes = b""
+    # The state of the job's `must_succeed_within` deadline; None if the job does not set one.
+    watch: AlertState | None = None
+
+    @property
+    def spec(self) -> JobSpec:
+        """The definition with its payload. Reading `template` is cheaper."""
+        if not self.payload:
+            return self.template
+        return msgspec.structs.replace(self.template, payload=self.payload)
+
+    @property
+    def alert_due_ms(self) -> int | None:
+        """When the job's alert is raised unless a run succeeds first.
+
+        None if the alert is already raised, or the job is deleted, is done, or has no
+        `must_succeed_within`.
+        """
+        watch = self.watch
+        if watch is None or watch.alert_time_ms is not None or watch.is_done or self.deleted:
+            return None
+        since_ms = max(watch.from_ms, watch.last_success_ms or 0)
+        return since_ms + self.template.must_succeed_within_ms
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether the job sets `must_succeed_within`, `finish_within` or `pause_after_failures`."""
+        spec = self.template
+        return self.watch is not None or spec.finish_within_ms > 0 or spec.pause_after_failures > 0
+
+    @property
+    def used_up(self) -> bool:
+        """Whether `max_runs` allows no further run."""
+        return 0 < self.template.max_runs <= self.run_count
+
+    @property
+    def finished(self) -> bool:
+        """Whether the job has schedules, but no further nominal time."""
+        return bool(self.template.schedules) and self.next_time_ms is None
+
+
+class Outcome(enum.StrEnum):
+    """The outcome of a nominal time in the ledger."""
+
+    RUN = "RUN"
+    COALESCED = "COALESCED"
+    SKIPPED = "SKIPPED"
+    MISSED = "MISSED"
+
+
+class Range(Record, frozen=True):
+    """Consecutive nominal times of one job with the same outcome. Both ends are inclusive."""
+
+    from_ms: int
+    to_ms: int
+    count: int  # the number of times; a lower bound if over 1,000 were decided at once
+    outcome: Outcome
+    # For COALESCED times, the name of the run that covers them. For a RUN time, the name of its own
+    # run, but only while that run can still miss its start deadline.
+    run: str
+    reason: str
+    version: int
+    index: int  # log index of the entry that decided the last of them
+
+
+class Span(Record, frozen=True):
+    """The interval (from_ms, until_ms] of nominal times that one version of a job decided."""
+
+    version: int
+    from_ms: int
+    until_ms: int

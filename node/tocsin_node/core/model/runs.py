@@ -1,0 +1,431 @@
+"""The core's records of a run: its origin, progress, lease and attempts, and fences."""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated, Any
+
+import msgspec
+
+from tocsin_node.core.compat import Since
+from tocsin_node.core.model.base import (
+    Record,
+)
+from tocsin_node.core.model.features import (
+    CHILD_MARK,
+    Child,
+    Event,
+    Extra,
+    Family,
+    KeyState,
+    Period,
+)
+from tocsin_node.core.model.jobs import (
+    Job,
+    JobSpec,
+)
+
+
+class RunState(enum.StrEnum):
+    PENDING = "PENDING"
+    LEASED = "LEASED"
+    RETRY_WAIT = "RETRY_WAIT"
+    SUCCEEDED = "SUCCEEDED"
+    FAILED = "FAILED"
+    CANCELLED = "CANCELLED"
+
+
+FINAL_STATES = frozenset({RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED})
+
+
+class Cause(enum.StrEnum):
+    SCHEDULE = "SCHEDULE"
+    TRIGGER = "TRIGGER"
+    MISFIRE = "MISFIRE"
+    AFTER = "AFTER"  # a run of another job has ended
+    BACKFILL = "BACKFILL"  # a user requested past occurrences
+    EVENT = "EVENT"  # an event for a subscription
+    CHILD = "CHILD"  # the run does a parent run's work for one part or one host
+
+
+# A run with one of these causes executes scheduled (nominal) times of its own job.
+SCHEDULED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.BACKFILL})
+
+
+class AttemptOutcome(enum.StrEnum):
+    SUCCEEDED = "SUCCEEDED"
+    FAILED = "FAILED"
+    LEASE_EXPIRED = "LEASE_EXPIRED"
+    RELEASED = "RELEASED"
+    CANCELLED = "CANCELLED"
+
+
+class Lease(Record, frozen=True):
+    token: int  # log index of the grant
+    attempt: int
+    worker_id: str
+    instance_id: str  # the only worker process that may use the lease
+    grant_time_ms: int
+    duration_ms: int
+    # How long the lease has gone without a heartbeat, as last logged. A new leader lets it expire
+    # after the rest of `duration_ms`.
+    used_ms: int = 0
+
+
+class Attempt(Record, frozen=True):
+    """A finished attempt."""
+
+    number: int
+    worker_id: str
+    token: int
+    start_time_ms: int
+    end_time_ms: int
+    outcome: AttemptOutcome
+    error_kind: str = ""
+    error_message: str = ""
+    end_index: int = 0  # log index of the entry that ended it
+    # True if the attempt's output was evicted to free memory; see rules/resources/eviction.py.
+    output_dropped: Annotated[bool, Since(5)] = False
+    # Extra data from the worker, such as a process's output and exit code. Nodes do not interpret
+    # it.
+    details: Annotated[bytes, Since(5)] = b""
+
+
+class RefusedReport(Record, frozen=True):
+    """A report that arrived after its lease had ended."""
+
+    token: int  # the fencing token that the report presented
+    index: int  # log index of the refusal
+    time_ms: int
+
+
+class Origin(Record, frozen=True):
+    """Why a run exists, and for which times. Similar runs of one entry share this object."""
+
+    cause: Cause
+    nominal_time_ms: int | None
+    due_time_ms: int
+    create_time_ms: int
+    create_index: int  # log index of the entry that made it
+    covers_from_ms: int | None = None
+    covers_to_ms: int | None = None
+    covers_count: int = 0
+    payload: bytes | None = None  # if set, it is used instead of the job's payload
+    upstream: str = ""  # for a run started by `after`, the run whose end started it
+    event: Event | None = None  # set for a run of a subscription
+    trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
+    # The upstream run's period. A run started by `after` has no nominal time of its own.
+    inherited: Annotated[Period | None, Since(6)] = None
+    rerun: Annotated[int, Since(6)] = 0  # id of the `backfill --downstream` that created the run
+    params: Annotated[bytes, Since(6)] = b""  # a triggered run's parameter values, as JSON
+    child: Annotated[Child | None, Since(6)] = None
+    # The names of the arguments in `payload` that come from the job, and not from the trigger.
+    default_args: Annotated[tuple[str, ...], Since(7)] = ()
+    # If not empty, the run is "partial": it runs only these parts or hosts. They are sorted.
+    only: Annotated[tuple[str, ...], Since(7)] = ()
+    # The digest of the trigger's request, if the run's input or due time can differ from what the
+    # request said. It identifies a repeat after the request id is forgotten.
+    digest: Annotated[bytes, Since(8)] = b""
+    key: Annotated[str, Since(8)] = ""  # the application's key for a triggered run; not for a child
+    key_state: Annotated[KeyState, Since(8)] = KeyState.NEWEST
+    # The log index at which a later request last set the run again, or 0; and whether that request
+    # was a trigger for now.
+    set_index: Annotated[int, Since(9)] = 0
+    is_for_now: Annotated[bool, Since(9)] = False
+    is_restored: Annotated[bool, Since(9)] = False  # `restore-jobs` brought this timer back
+
+    @property
+    def input_bytes(self) -> int:
+        """The bytes counted against the payload limit. A child shares its parent's input."""
+        size = len(self.payload or b"") + len(self.params)
+        return 0 if self.child else size + sum(map(len, self.only)) if self.only else size
+
+    @property
+    def period(self) -> Period | None:
+        """The run's own scheduled time, or the one that it inherited through `after`."""
+        if (time_ms := self.nominal_time_ms) is None:
+            return self.inherited
+        first_ms, last_ms = self.covers_from_ms or time_ms, self.covers_to_ms or time_ms
+        return Period(time_ms, first_ms, last_ms, self.covers_count)
+
+    @property
+    def is_superseded(self) -> bool:
+        return self.key_state in (KeyState.SUPERSEDED, KeyState.REPLACED)
+
+    def is_obsolete(self, ignore_cancellation: bool) -> bool:
+        """Whether a retry by filter skips the run, because of a later request for its key."""
+        is_cancelled = self.key_state is KeyState.CANCELLED and not ignore_cancellation
+        return is_cancelled or self.is_superseded
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the run was triggered for a later time."""
+        is_later = self.due_time_ms > self.create_time_ms and not self.is_for_now
+        return is_later and self.cause is Cause.TRIGGER
+
+
+class RunProgress(Record, frozen=True):
+    """The fields of a run that change over time. Runs with equal values may share one object."""
+
+    revision: int  # log index of the last change
+    state: RunState = RunState.PENDING
+    ready_time_ms: int = 0  # the earliest time at which a worker may get the run
+    attempt_count: int = 0  # how many attempts the run has used
+    last_token: int = 0  # the fencing token of the newest grant
+    lease: Lease | None = None
+    attempts: tuple[Attempt, ...] = ()  # finished ones, newest last
+    end_time_ms: int | None = None
+    end_index: int = 0  # log index of the entry that ended it
+    reason: str = ""
+    cancel_requested: bool = False
+    checkpoint: bytes = b""  # the latest one saved, for the next attempt
+    release_count: int = 0  # how often a worker gave the run back without starting it
+    refused_count: int = 0  # reports refused because their token was stale
+    refused: tuple[RefusedReport, ...] = ()  # the most recent of those reports
+    hand_retry_count: int = 0  # manual retries
+    # How many attempts were stopped by a worker's shutdown and do not count toward `max_attempts`.
+    drain_count: Annotated[int, Since(6)] = 0
+    # For a job with `needs`: the latest nominal time of this run for which the upstream runs are
+    # done. The run may start once this reaches `Origin.covers_to_ms`.
+    released_to_ms: Annotated[int, Since(6)] = 0
+    family: Annotated[Family | None, Since(6)] = None  # set once a parent has started
+    extra: Annotated[Extra, Since(8)] = Extra.NO
+    # Since when the run's `needs_timeout` is stopped, or 0; and the length of its earlier stops.
+    timeout_stop_time_ms: Annotated[int, Since(8)] = 0
+    timeout_stopped_ms: Annotated[int, Since(8)] = 0
+    is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see recovery/handled.py
+
+
+class Run(Record, frozen=True):
+    """One execution of a job. Its properties expose the fields of `origin` and `stage`."""
+
+    name: str  # namespace/job/20261129T070000Z or namespace/job/manual-<request id>
+    job: str
+    uid: int  # the job's uid
+    version: int  # the version of the job's definition that the run executes
+    origin: Origin
+    stage: RunProgress
+    template: JobSpec  # that version's definition, without its payload; not in snapshots
+    result: bytes = b""
+
+    @property
+    def cause(self) -> Cause:
+        return self.origin.cause
+
+    @property
+    def nominal_time_ms(self) -> int | None:
+        return self.origin.nominal_time_ms
+
+    @property
+    def due_time_ms(self) -> int:
+        return self.origin.due_time_ms
+
+    @property
+    def create_time_ms(self) -> int:
+        return self.origin.create_time_ms
+
+    @property
+    def create_index(self) -> int:
+        return self.origin.create_index
+
+    @property
+    def covers_from_ms(self) -> int | None:
+        return self.origin.covers_from_ms
+
+    @property
+    def covers_to_ms(self) -> int | None:
+        return self.origin.covers_to_ms
+
+    @property
+    def covers_count(self) -> int:
+        return self.origin.covers_count
+
+    @property
+    def payload(self) -> bytes | None:
+        return self.origin.payload
+
+    @property
+    def upstream(self) -> str:
+        return self.origin.upstream
+
+    @property
+    def event(self) -> Event | None:
+        return self.origin.event
+
+    @property
+    def awaits_needs(self) -> bool:
+        """Whether the run covers a nominal time whose needs are not yet recorded as met."""
+        return (
+            bool(self.template.needs)
+            and self.origin.cause in SCHEDULED_CAUSES
+            and self.stage.released_to_ms < (self.origin.covers_to_ms or 0)
+        )
+
+    def is_for_later(self, now_ms: int) -> bool:
+        """Whether the run is pending, and was triggered for a time that has not come."""
+        origin = self.origin
+        is_ahead = origin.due_time_ms > now_ms and origin.is_deferred
+        return is_ahead and self.stage.state is RunState.PENDING
+
+    @property
+    def is_rerun(self) -> bool:
+        """Whether a repair, backfill or manual retry asked for this run of a scheduled time."""
+        cause = self.origin.cause
+        return cause in SCHEDULED_CAUSES if self.stage.hand_retry_count else cause is Cause.BACKFILL
+
+    @property
+    def is_parent(self) -> bool:
+        return self.template.fan_out is not None and self.origin.child is None
+
+    @property
+    def part_name(self) -> str:
+        """The part or host of a child; empty for other runs."""
+        return self.name.partition(CHILD_MARK)[2]
+
+    @property
+    def part_index(self) -> int:
+        child = self.origin.child
+        assert child is not None, f"{self.name} is no child"
+        return int(self.name.partition(CHILD_MARK)[2]) if child.index is None else child.index
+
+    @property
+    def revision(self) -> int:
+        return self.stage.revision
+
+    @property
+    def state(self) -> RunState:
+        return self.stage.state
+
+    @property
+    def ready_time_ms(self) -> int:
+        return self.stage.ready_time_ms
+
+    @property
+    def attempt_count(self) -> int:
+        return self.stage.attempt_count
+
+    @property
+    def max_attempts(self) -> int:
+        return self.template.retry.max_attempts + self.stage.drain_count
+
+    @property
+    def uncounted_drains_left(self) -> int:
+        return self.template.uncounted_drains - self.stage.drain_count
+
+    @property
+    def last_token(self) -> int:
+        return self.stage.last_token
+
+    @property
+    def lease(self) -> Lease | None:
+        return self.stage.lease
+
+    @property
+    def attempts(self) -> tuple[Attempt, ...]:
+        return self.stage.attempts
+
+    @property
+    def end_time_ms(self) -> int | None:
+        return self.stage.end_time_ms
+
+    @property
+    def end_index(self) -> int:
+        return self.stage.end_index
+
+    @property
+    def reason(self) -> str:
+        return self.stage.reason
+
+    @property
+    def cancel_requested(self) -> bool:
+        return self.stage.cancel_requested
+
+    @property
+    def checkpoint(self) -> bytes:
+        return self.stage.checkpoint
+
+    @property
+    def release_count(self) -> int:
+        return self.stage.release_count
+
+    @property
+    def refused_count(self) -> int:
+        return self.stage.refused_count
+
+    @property
+    def refused(self) -> tuple[RefusedReport, ...]:
+        return self.stage.refused
+
+    @property
+    def hand_retry_count(self) -> int:
+        return self.stage.hand_retry_count
+
+
+class LastRun(Record, frozen=True):
+    """How an evicted run ended that was its job's last. Jobs can share this object."""
+
+    id: str  # the last part of the run's name
+    state: RunState
+    end_time_ms: int
+    end_index: int
+    is_partial: bool
+
+
+class Fence(Record, frozen=True):
+    """The highest fencing token that a worker has used for an external resource.
+
+    Older tokens are rejected for that resource.
+    """
+
+    resource: str
+    token: int
+    run: str
+    update_time_ms: int
+    end_time_ms: int  # when it expires
+    # Without authentication, namespaces can share a fence, which keeps them in one shard. These are
+    # the other namespaces that have advanced it, each with the time when its use expires.
+    earlier: Annotated[tuple[tuple[str, int], ...], Since(7)] = ()
+
+
+class Request(Record, frozen=True):
+    """The record of an accepted request, which keeps a repeat from being applied again."""
+
+    digest: bytes
+    subject: str  # the name of the job or run that it created or changed, or a summary for a batch
+    index: int
+    time_ms: int
+
+
+def manual_run_name(job: str, request_id: str) -> str:
+    """The name of the run that a trigger creates."""
+    return f"{job}/manual-{request_id}"
+
+
+def is_rerun_name(name: str) -> bool:
+    """Whether a run's name has the `~` suffix of a backfill or repair that runs a time again."""
+    return "~" in name
+
+
+def idempotency_key(run: Run) -> str:
+    """Returns a key that is the same for all attempts of a run, and unique to that run."""
+    return f"{run.name}#{run.uid}"
+
+
+def first_stage(origin: Origin) -> RunProgress:
+    """The progress of a new run, which is pending until it is due."""
+    return RunProgress(origin.create_index, ready_time_ms=origin.due_time_ms)
+
+
+def new_run(job: Job, name: str, origin: Origin, stage: RunProgress | None = None) -> Run:
+    """A new run with the job's current definition.
+
+    To save memory, similar runs can share one `stage`, which must come from `first_stage(origin)`.
+    """
+    return Run(
+        name, job.name, job.uid, job.version, origin, stage or first_stage(origin), job.template
+    )
+
+
+def changed(run: Run, **changes: Any) -> Run:
+    """A copy of the run with these fields of its `stage` changed."""
+    return msgspec.structs.replace(run, stage=msgspec.structs.replace(run.stage, **changes))
