@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import chain
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from tocsin_node.core.access import (
@@ -21,24 +22,20 @@ from tocsin_node.core.incidents import OpenIncident
 from tocsin_node.core.model import (
     BulkOperation,
     ByteLimits,
-    Dropped,
     Fence,
     FinishDeadline,
     Host,
     Job,
-    LastRun,
     Pause,
     ScopeLimits,
-    UsedKeys,
     namespace_of,
 )
 from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
 from tocsin_node.core.relay import Position, Relayed
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
-from tocsin_node.core.silence import PauseTimes, Withheld
+from tocsin_node.core.store.job_tables import JOB_TABLES, JobTable
 from tocsin_node.core.store.jobs import put_copy
-from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.runs import ENTER, shelve_runs
@@ -60,34 +57,6 @@ def _load_fence(state: State, fence: Fence) -> None:
     state.fences.put(fence)
 
 
-def _load_wide(state: State, change: BulkOperation) -> None:
-    state.put_wide(change)
-
-
-def _load_failing(state: State, row: tuple[str, int]) -> None:
-    state.failing[row[0]] = row[1]
-
-
-def _load_streak(state: State, row: tuple[str, int]) -> None:
-    state.streaks[row[0]] = row[1]
-
-
-def _load_reported(state: State, row: tuple[str, tuple[str, ...]]) -> None:
-    state.reported[row[0]] = row[1]
-
-
-def _load_alarm(state: State, alarm: Alarm) -> None:
-    state.alarms[alarm.kind] = alarm
-
-
-def _load_rerun(state: State, rerun: Rerun) -> None:
-    state.reruns[rerun.id] = rerun
-
-
-def _load_dropped(state: State, dropped: Dropped) -> None:
-    state.dropped_events[dropped.job] = dropped
-
-
 def _load_auth(state: State, enabled: bool) -> None:
     state.access.enabled = enabled
 
@@ -98,10 +67,6 @@ def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> N
 
 def _load_sharding(state: State, record: Shard | Placement | Ownership | Anchor) -> None:
     state.sharding.put(record)
-
-
-def _load_old_worker(state: State, row: tuple[str, int]) -> None:
-    state.sharding.old_workers[row[0]] = row[1]
 
 
 def _load_copied(state: State, copied: Copied) -> None:
@@ -129,20 +94,12 @@ def _load_shelved(state: State, indexes: tuple[int, int]) -> None:
     usage.finished.next_index, usage.outputs.next_index = indexes
 
 
-def _load_request_floor(state: State, row: tuple[str, int]) -> None:
-    state.requests.floors[row[0]] = row[1]
-
-
 def _load_admin_evicted(state: State, sequence: int) -> None:
     state.access.admin_evicted_sequence = sequence
 
 
 def _load_backup_time(state: State, time_ms: int) -> None:
     state.backup_time_ms = time_ms
-
-
-def _load_gate(state: State, gate: ScopeLimits) -> None:
-    state.put_gate(gate)
 
 
 class Table(NamedTuple):
@@ -173,17 +130,46 @@ def _shelf_table(resource: str, part: str) -> Table:
     )
 
 
-# These sections are written after the jobs and runs, in this order. Add new sections at the end.
+def _pairs(name: str, row_type: Any, find: Callable[[State], dict[Any, Any]]) -> Table:
+    """Builds the section of a dict whose rows are pairs of key and value."""
+
+    def load(state: State, row: tuple[Any, Any]) -> None:
+        find(state)[row[0]] = row[1]
+
+    return Table(name, row_type, lambda state: find(state).items(), load)
+
+
+def _records(name: str, row_type: Any, key: str) -> Table:
+    """Builds the section of `State`'s dict `name`, which holds records by their field `key`."""
+
+    def load(state: State, row: Any) -> None:
+        getattr(state, name)[getattr(row, key)] = row
+
+    return Table(name, row_type, lambda state: getattr(state, name).values(), load)
+
+
+def _job_table(table: JobTable) -> Table:
+    name, row_type = table.name, table.row_type
+    if table.has_pairs:
+        section = _pairs(name, row_type, attrgetter(name))
+    else:
+        section = _records(name, row_type, "job")
+    return section._replace(load=table.load or section.load)
+
+
+_JOB_TABLES = {table.name: _job_table(table) for table in JOB_TABLES}
+# These sections are written after the jobs and runs, in this order. Add a section above the last
+# row, unless it is one of `JOB_TABLES`.
 TABLES = (
     Table(
         "finished", str, lambda state: chain.from_iterable(state.finished.pieces()), _load_finished
     ),
     Table("terms", Term, lambda state: state.terms, _load_term),
     Table("fences", Fence, lambda state: state.fences.values(), _load_fence),
-    Table("gates", ScopeLimits, lambda state: state.gates.values(), _load_gate),
-    Table("wide", BulkOperation, lambda state: state.wide.values(), _load_wide),
-    Table("failing", tuple[str, int], lambda state: state.failing.items(), _load_failing),
-    Table("dropped_events", Dropped, lambda state: state.dropped_events.values(), _load_dropped),
+    Table("gates", ScopeLimits, lambda state: state.gates.values(), State.put_gate),
+    Table("wide", BulkOperation, lambda state: state.wide.values(), State.put_wide),
+    _JOB_TABLES.pop("failing"),
+    _JOB_TABLES.pop("dropped_events"),
     Table("auth", bool, lambda state: [True] if state.access.enabled else [], _load_auth),
     Table("principals", Principal, lambda state: state.access.principals.values(), _load_access),
     Table("tokens", Token, lambda state: state.access.tokens.values(), _load_access),
@@ -214,40 +200,25 @@ TABLES = (
         lambda state: state.retention.beginning(),
         lambda state, since: state.retention.begin(since),
     ),
-    Table(
-        "evicted",
-        tuple[str, int],
-        lambda state: state.retention.evicted.items(),
-        lambda state, row: state.retention.evicted.update([row]),
-    ),
+    _pairs("evicted", tuple[str, int], lambda state: state.retention.evicted),
     Table("shelved", tuple[int, int], _shelved, _load_shelved),
     _shelf_table("finished", "spared"),
     _shelf_table("finished", "released"),
     _shelf_table("outputs", "spared"),
     _shelf_table("outputs", "released"),
-    Table(
-        "request_floors",
-        tuple[str, int],
-        lambda state: state.requests.floors.items(),
-        _load_request_floor,
-    ),
+    _pairs("request_floors", tuple[str, int], lambda state: state.requests.floors),
     Table(
         "admin_evicted",
         int,
         lambda state: filter(None, [state.access.admin_evicted_sequence]),
         _load_admin_evicted,
     ),
-    Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
-    Table("reruns", Rerun, lambda state: state.reruns.values(), _load_rerun),
+    _JOB_TABLES.pop("streaks"),
+    _records("reruns", Rerun, "id"),
     Table("pauses", Pause, lambda state: state.pauses.values(), State.put_pause),
     Table("deadlines", FinishDeadline, lambda state: state.deadlines.values(), State.put_deadline),
-    Table(
-        "reported",
-        tuple[str, tuple[str, ...]],
-        lambda state: state.reported.items(),
-        _load_reported,
-    ),
-    Table("alarms", Alarm, lambda state: state.alarms.values(), _load_alarm),
+    _JOB_TABLES.pop("reported"),
+    _records("alarms", Alarm, "kind"),
     Table(
         "bindings",
         Binding,
@@ -294,12 +265,7 @@ TABLES = (
     Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
     Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
     Table("anchors", Anchor, lambda state: state.sharding.anchors.values(), _load_sharding),
-    Table(
-        "old_workers",
-        tuple[str, int],
-        lambda state: state.sharding.old_workers.items(),
-        _load_old_worker,
-    ),
+    _pairs("old_workers", tuple[str, int], lambda state: state.sharding.old_workers),
     Table(
         "copied",
         Copied,
@@ -333,60 +299,20 @@ TABLES = (
         lambda state: state.relay.outbox,
         lambda state, relayed: state.relay.outbox.append(relayed),
     ),
-    Table(
-        "relay_dropped",
-        tuple[str, int],
-        lambda state: state.relay.dropped.items(),
-        lambda state, row: state.relay.dropped.update([row]),
-    ),
-    Table(
-        "relay_received",
-        tuple[int, Position],
-        lambda state: state.relay.received.items(),
-        lambda state, row: state.relay.received.update([row]),
-    ),
+    _pairs("relay_dropped", tuple[str, int], lambda state: state.relay.dropped),
+    _pairs("relay_received", tuple[int, Position], lambda state: state.relay.received),
     Table(
         "incidents",
         OpenIncident,
         lambda state: state.incidents.rows(),
         lambda state, part: state.incidents.put(part),
     ),
-    Table(
-        "pause_times",
-        PauseTimes,
-        lambda state: state.pause_times.values(),
-        lambda state, times: state.pause_times.update({times.job: times}),
-    ),
-    Table(
-        "withheld",
-        tuple[str, tuple[Withheld, ...]],
-        lambda state: state.withheld.items(),
-        lambda state, row: state.withheld.update([row]),
-    ),
-    Table(
-        "last_runs",
-        tuple[str, tuple[LastRun, ...]],
-        lambda state: state.last_runs.items(),
-        put_last_runs,
-    ),
-    Table(
-        "dropped_runs",
-        Dropped,
-        lambda state: state.dropped_runs.values(),
-        lambda state, dropped: state.dropped_runs.update({dropped.job: dropped}),
-    ),
-    Table(
-        "dismissed",
-        tuple[str, tuple[int, ...]],
-        lambda state: state.dismissed.items(),
-        lambda state, row: state.dismissed.update([row]),
-    ),
-    Table(
-        "token_uses",
-        tuple[str, int],
-        lambda state: state.access.token_uses.items(),
-        lambda state, row: state.access.token_uses.update([row]),
-    ),
+    _JOB_TABLES.pop("pause_times"),
+    _JOB_TABLES.pop("withheld"),
+    _JOB_TABLES.pop("last_runs"),
+    _JOB_TABLES.pop("dropped_runs"),
+    _JOB_TABLES.pop("dismissed"),
+    _pairs("token_uses", tuple[str, int], lambda state: state.access.token_uses),
     Table(
         "backup_time", int, lambda state: filter(None, [state.backup_time_ms]), _load_backup_time
     ),
@@ -402,10 +328,5 @@ TABLES = (
         lambda state: state.removed.rows(state.removed.by_namespace),
         lambda state, record: state.removed.put(record),
     ),
-    Table(
-        "used_keys",
-        UsedKeys,
-        lambda state: state.used_keys.values(),
-        lambda state, used: state.used_keys.update({used.job: used}),
-    ),
+    *_JOB_TABLES.values(),  # those that have no place above
 )

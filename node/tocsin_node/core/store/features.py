@@ -141,8 +141,7 @@ class FeatureState:
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}
         # The log index of the newest grant that was made under a concurrency limit of one, in any
-        # scope. rules/resources/limits.py uses it to refuse a second grant in the same entry and
-        # scope.
+        # scope. resources/limits.py uses it to refuse a second grant in the same entry and scope.
         self.alone_index = 0
         # By run, the concurrency key and limit of each leased run whose job was deleted or has
         # changed its key.

@@ -17,6 +17,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
+from tocsin_node.core.store.job_tables import JOB_TABLES
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
 from tocsin_node.core.store.state import State
@@ -103,17 +104,9 @@ def drop_job(state: State, name: str) -> None:
         for version in own.ledger.versions() if own.ledger else ():
             leave_version(state, job, version)
     use_calendars(state, job.template, -1)
-    state.failing.pop(name, None)
-    state.streaks.pop(name, None)
-    state.reported.pop(name, None)
-    state.pause_times.pop(name, None)
-    state.withheld.pop(name, None)
+    for table in JOB_TABLES:
+        getattr(state, table.name).pop(name, None)
     state.retention.results.pop(name, None)
-    state.dropped_events.pop(name, None)
-    state.dropped_runs.pop(name, None)
-    state.used_keys.pop(name, None)
-    state.last_runs.pop(name, None)
-    state.dismissed.pop(name, None)
     state.failed.pop(name, None)
     state.changed_jobs[name], state.has_edits = None, True
 

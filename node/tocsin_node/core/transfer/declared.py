@@ -2,11 +2,14 @@
 
 tests/shards/test_declared.py fails if a section or field is missing here. A MOVED section must also
 be read in exporting.py, listed in `INSTALLERS` in installing.py, and deleted in purging.py.
+A row in store/job_tables.py does all that for a table with one value for each job.
 """
 
 from __future__ import annotations
 
 import enum
+
+from tocsin_node.core.store.job_tables import JOB_TABLES
 
 
 class Kind(enum.Enum):
@@ -17,8 +20,10 @@ class Kind(enum.Enum):
 
 
 MOVED, COPIED, LOCAL, DERIVED = Kind
+_JOB_TABLES = {table.name: MOVED for table in JOB_TABLES}
 
 SECTIONS = {
+    **_JOB_TABLES,
     "access_log": LOCAL,  # what happened on this shard; reads merge the logs of all shards
     "admin_closed": COPIED,
     "admin_evicted": LOCAL,
@@ -35,13 +40,8 @@ SECTIONS = {
     "deadlines": MOVED,
     "departure": LOCAL,
     "directory": COPIED,
-    "dismissed": MOVED,
-    "dropped_events": MOVED,
-    "dropped_runs": MOVED,
-    "used_keys": MOVED,
     "evicted": MOVED,
     "exclusive": LOCAL,
-    "failing": MOVED,
     "fences": MOVED,
     "finished": MOVED,
     # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
@@ -52,14 +52,12 @@ SECTIONS = {
     "hosts": MOVED,
     "incidents": MOVED,
     "jobs": MOVED,
-    "last_runs": MOVED,
     "ledger": MOVED,
     "moves": LOCAL,
     "namespaces": COPIED,
     "offboarded": COPIED,
     "old_workers": LOCAL,
     "ownership": LOCAL,
-    "pause_times": MOVED,
     "pauses": MOVED,
     "principals": COPIED,
     "relay_copies": COPIED,
@@ -72,7 +70,6 @@ SECTIONS = {
     "released_outputs": LOCAL,
     "removed": MOVED,
     "removed_logs": LOCAL,
-    "reported": MOVED,
     "request_floors": MOVED,
     "requests": MOVED,
     "reruns": MOVED,
@@ -87,7 +84,6 @@ SECTIONS = {
     "sign_ins": COPIED,
     "spared_finished": LOCAL,
     "spared_outputs": LOCAL,
-    "streaks": MOVED,
     "templates": MOVED,
     "terms": LOCAL,
     "token_uses": LOCAL,
@@ -96,7 +92,6 @@ SECTIONS = {
     "transfers": LOCAL,
     "versions": MOVED,
     "wide": MOVED,
-    "withheld": MOVED,  # events about cluster alarms stay on their shard
     "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
     "zones": MOVED,  # the home shard's zones are also copied to every shard
 }
@@ -104,6 +99,7 @@ SECTIONS = {
 # If an attribute of `State` has public fields of its own, each is listed as `attribute.field`,
 # unless all of them are derived.
 FIELDS = {
+    **_JOB_TABLES,
     "access.admin_events": LOCAL,
     "access.admin_evicted_sequence": LOCAL,
     "access.all_watchers": DERIVED,
@@ -142,10 +138,6 @@ FIELDS = {
     "counters": DERIVED,
     "deadlines": MOVED,
     "dependants": DERIVED,
-    "dismissed": MOVED,
-    "dropped_events": MOVED,
-    "dropped_runs": MOVED,
-    "used_keys": MOVED,
     "due": DERIVED,
     "edits": LOCAL,
     "ended": LOCAL,
@@ -153,7 +145,6 @@ FIELDS = {
     "extras": DERIVED,
     "failed": DERIVED,
     "failed_count": DERIVED,
-    "failing": MOVED,
     "families": DERIVED,
     "feed": DERIVED,
     "fences": MOVED,
@@ -170,7 +161,6 @@ FIELDS = {
     "key_leases": DERIVED,
     "key_limits": DERIVED,
     "keyed": DERIVED,
-    "last_runs": MOVED,
     "leases": DERIVED,
     "ledger": MOVED,
     "limits": LOCAL,
@@ -184,7 +174,6 @@ FIELDS = {
     "namespace_leases": DERIVED,
     "needed_by": DERIVED,
     "outages": LOCAL,  # A move adds those of its source shard.
-    "pause_times": MOVED,
     "pauses": MOVED,
     "pending": DERIVED,
     "queue_leases": DERIVED,
@@ -195,7 +184,6 @@ FIELDS = {
     "removed.by_namespace": MOVED,
     "removed.change_count": LOCAL,
     "removed.count": DERIVED,
-    "reported": MOVED,
     "requests": MOVED,
     "requests.floor_ms": MOVED,  # the target keeps the higher of its own and the source's
     "requests.floors": MOVED,
@@ -227,7 +215,6 @@ FIELDS = {
     "sharding.shard_id": LOCAL,
     "sharding.shards": COPIED,
     "strays": DERIVED,
-    "streaks": MOVED,
     "subscriptions": DERIVED,
     "term": LOCAL,
     "terms": LOCAL,
@@ -247,7 +234,6 @@ FIELDS = {
     "waiting": DERIVED,
     "wide": MOVED,
     "wide_active": DERIVED,
-    "withheld": MOVED,
     "zone_rules": MOVED,
     "zones": MOVED,
 }

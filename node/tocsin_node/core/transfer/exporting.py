@@ -42,6 +42,7 @@ from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.snapshot import Encoder
+from tocsin_node.core.store.job_tables import JOB_TABLES
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest
@@ -62,6 +63,7 @@ RESERVED = tuple(
 # Matches the `Request.subject` of a request that affected many jobs or runs. Such a subject is a
 # summary of counts instead of a name, such as `3+ 1JOB_EXISTS` or `swept 5 5`.
 _ABOUT_MANY = re.compile(r"\d+([+~=A-Z]|$)|(sweeping|swept) ")
+_JOB_TABLES = {table.name: table.has_pairs for table in JOB_TABLES}
 _PAUSE = b""
 _T = TypeVar("_T")
 
@@ -71,34 +73,19 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "calendar_versions": lambda row: 30 * len(row[2].dates),
     "versions": lambda row: len(row[2].payload),
     "jobs": lambda job: len(job.payload),
-    "dismissed": lambda row: 9 * len(row[1]),
-    "used_keys": lambda used: len(used.digests),
+    **{table.name: table.size for table in JOB_TABLES if table.size},
     "ledger": lambda row: 100 * len(row[2]),
     "results": lambda results: results.size,
     "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
     "reruns": lambda rerun: sum(len(part.packed) + 8 * len(part.stale) for part in rerun.jobs),
 }
-# The sections that are read job by job, in the order in which they must be installed.
-_OF_JOBS = (
-    "calendar_versions",
-    "versions",
-    "jobs",
-    "ledger",
-    "results",
-    "pauses",
-    "pause_times",
-    "withheld",
-    "runs",
-    "streaks",
-    "dropped_events",
-    "dropped_runs",
-    "last_runs",
-    "dismissed",
-    "used_keys",
-)
 # These sections are installed after all jobs. The state keeps them only while it has a
 # subscription, and that subscription may be one of the moved jobs.
-_AFTER_JOBS = ("failing", "reported")
+_AFTER_JOBS = tuple(table.name for table in JOB_TABLES if table.needs_subscription)
+# The other sections that are read job by job, in the order in which they must be installed.
+_OF_JOBS: tuple[str, ...] = ("calendar_versions", "versions", "jobs", "ledger", "results")
+_OF_JOBS += ("pauses", "pause_times", "withheld", "runs")
+_OF_JOBS += tuple(table.name for table in JOB_TABLES if table.name not in _OF_JOBS + _AFTER_JOBS)
 
 
 def export(state: State, namespaces: Collection[str]) -> Iterator[bytes]:
@@ -261,19 +248,12 @@ class _Reader:
                 spec = state.versions[name, version].spec
                 rows["versions"].append((name, version, spec))
             rows["calendar_versions"] += self._uses(spec)
-        for section, record in (
-            ("results", _results(state, job)),
-            ("pauses", state.pauses.get(name)),
-            ("pause_times", state.pause_times.get(name)),
-            ("dropped_events", state.dropped_events.get(name)),
-            ("dropped_runs", state.dropped_runs.get(name)),
-            ("used_keys", state.used_keys.get(name)),
-        ):
-            if record is not None:
-                rows[section].append(record)
-        for section in "failing", "streaks", "reported", "withheld", "last_runs", "dismissed":
-            if (value := getattr(state, section).get(name)) is not None:
-                rows[section].append((name, value))
+        for section, row in ("results", _results(state, job)), ("pauses", state.pauses.get(name)):
+            if row is not None:
+                rows[section].append(row)
+        for table, has_pairs in _JOB_TABLES.items():
+            if (value := getattr(state, table).get(name)) is not None:
+                rows[table].append((name, value) if has_pairs else value)
 
     def _uses(self, spec: JobSpec) -> list[Any]:
         """Notes a definition's time zones, and returns its calendar versions not yet exported."""

@@ -19,6 +19,7 @@ from tocsin_node.core import schemas, snapshot
 from tocsin_node.core.model import Extra, Host, ScopeLimits, namespace_of, release_order
 from tocsin_node.core.rules.by_request.sweep import Sweep
 from tocsin_node.core.rules.recovery import outages, restores
+from tocsin_node.core.store.job_tables import JOB_TABLES
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest, Transfer
 from tocsin_node.core.transfer.exporting import LENGTH_BYTES
@@ -240,13 +241,9 @@ def _zones(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None
 
 INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
-    **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
-    **dict.fromkeys(("gates", "halts", "incidents", "removed"), _plain),
-    **dict.fromkeys(("pause_times", "withheld"), _plain),
-    **dict.fromkeys(("last_runs", "dropped_runs", "dismissed", "used_keys"), _plain),
+    **dict.fromkeys(("pauses", "deadlines", "gates", "halts", "incidents", "removed"), _plain),
+    **{each.name: _while_subscribed if each.needs_subscription else _plain for each in JOB_TABLES},
     "evicted": _evicted,
-    "failing": _while_subscribed,
-    "reported": _while_subscribed,
     "wide": _operations,
     "reruns": _operations,
     "calendars": _calendars,
