@@ -24,6 +24,7 @@ FAULTS_ON_REAL_PROCESSES = (
     "cluster/test_survival.py",
     "promises/",
     "system/test_shard_scenarios.py",
+    "system/test_small_volume.py::test_two_shards_and_another_program_fill_a_small_volume",
 )
 UPGRADE = (
     "release/test_held_upgrade.py",

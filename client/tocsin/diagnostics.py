@@ -66,12 +66,14 @@ class DiskProbe:
         min_free_bytes: The free space below which user writes stop.
         sync_latency: The median of a few small synced writes.
         error: Why the test failed. Empty if it succeeded.
+        max_run_logs_bytes: Its `run_logs.size`, or less if the disk has no room for that.
     """
 
     free_bytes: int = 0
     min_free_bytes: int = 0
     sync_latency: timedelta = timedelta()
     error: str = ""
+    max_run_logs_bytes: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,7 +115,7 @@ class ArchiveStatus:
     Attributes:
         enabled: Its `archive.enabled`.
         size_bytes: The space that its records take.
-        max_size_bytes: Its `archive.size`.
+        max_size_bytes: Its `archive.size`, or less if the disk has no room for that.
         reach: How far back it holds the runs of every namespace.
         lag: How long the oldest unwritten log entry has waited.
         gap_count: The periods from which it may lack records.

@@ -22,6 +22,7 @@ from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli.doctor import _print
 from tocsin.cli.doctor._archive import archives
 from tocsin.diagnostics import ArchiveStatus
+from tocsin_node import disk_space
 from tocsin_node.archive import archive, feed, processes, reading, upkeep
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable, decode_run
@@ -43,6 +44,7 @@ def _hurried(monkeypatch):
         (archive, "RETRY_S", 0.1),
         (archive, "STALLED_MS", 500),
         (archive, "NICENESS", 0),
+        (disk_space, "MEASURE_EVERY_S", 0.1),
         (upkeep, "PAUSE_S", 0.1),
         (upkeep, "ASK_EVERY_MS", 300),
     ):
@@ -134,6 +136,7 @@ def short_of_space(group):
     config = group.replica.config
     raft = config.raft.model_copy(update={"disk_min_free_bytes": 2**60})
     group.replica.config = replace(config, raft=raft)  # The engine keeps the setting it was given.
+    group.archive.disk._measure()
     yield
     group.replica.config = config
 
@@ -152,7 +155,7 @@ async def test_runs_continue_while_the_leaders_archive_fails_and_peers_refill_it
         for fault, cause in (
             (frozen, "does not respond"),
             (unable_to_write, "disk I/O error"),
-            (short_of_space, "GiB free"),
+            (short_of_space, "the journal and snapshots need"),
         ):
             with fault(group):
                 for _ in range(5):

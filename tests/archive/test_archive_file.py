@@ -1,7 +1,9 @@
 """What the archive's file keeps and removes, given the records of a real state machine."""
 
 import contextlib
+import fcntl
 import itertools
+import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -275,7 +277,7 @@ def test_a_newer_format_is_left_alone(file, tmp_path):
     file.close()
     with pytest.raises(Unavailable, match="a newer release"):
         runs(file)
-    assert [path.name for path in (tmp_path / "archive").iterdir()] == ["archive-1.db"]
+    assert [path.name for path in (tmp_path / "archive").glob("archive-*")] == ["archive-1.db"]
 
 
 def test_a_file_that_missed_an_offboarding_removes_what_its_peer_removed(m, file):
@@ -341,3 +343,50 @@ def test_several_processes_can_open_a_new_file_at_once(tmp_path):
             opening = tmp_path / str(number), threading.Barrier(4)
             opened = [pool.submit(file_id, *opening) for _ in range(4)]
             assert len({each.result() for each in opened}) == 1
+
+
+def test_every_write_and_checkpoint_holds_the_write_lock(m, file, tmp_path, monkeypatch):
+    monkeypatch.setattr(removing, "STEP_ROWS", 2)  # so that `trim` frees pages too
+    locked = {}
+
+    def note(statement):
+        with (tmp_path / "archive/write.lock").open("a") as other:
+            try:
+                fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                is_locked = False
+            except BlockingIOError:
+                is_locked = True
+        locked.setdefault(statement.partition("(")[0], set()).add(is_locked)
+
+    file.sql.set_trace_callback(note)
+    write(file, create(m), succeed(m, result=bytes(50_000)), delete(m))
+    file.run(removing.compact)
+    for each in "BEGIN IMMEDIATE", "COMMIT", "PRAGMA incremental_vacuum", "PRAGMA wal_checkpoint":
+        assert locked[each] == {True}, each
+    with file.writing(), contextlib.closing(Database(tmp_path / "archive")) as reader:
+        assert runs(reader) == []
+
+
+def test_an_old_sqlite_is_refused_with_the_version_that_is_needed(file, tmp_path, monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 23, 1))
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.23.1")
+    with pytest.raises(Unavailable, match=r"needs SQLite 3\.24 or later .* has 3\.23\.1"):
+        runs(file)
+    assert not any(path.stat().st_size for path in (tmp_path / "archive").iterdir())
+
+
+@pytest.mark.parametrize("cause", ["size", "age", "deletion"])
+def test_removing_large_runs_takes_little_space_in_the_write_ahead_log(
+    m, file, tmp_path, monkeypatch, cause
+):
+    monkeypatch.setattr(removing, "STEP_BYTES", 200_000)
+    write(file, create(m), *(succeed(m, result=bytes(50_000)) for _ in range(40)))
+    file.run(writing.write, delete(m))
+    file.run(removing.compact)
+    if cause == "deletion":
+        gone = file.run(removing.gone_jobs, UNDECIDED, Removed("", 0, -1))
+        assert file.run(removing.sweep, gone) == gone
+    else:
+        assert file.run(removing.trim, *((0, 1) if cause == "size" else (m.now_ms, NO_LIMIT)))
+    assert len(runs(file)) == 36
+    assert (tmp_path / "archive/archive-1.db-wal").stat().st_size < 400_000

@@ -109,12 +109,30 @@ def test_logs_expire_after_30_days(tmp_path, store):
     assert os.listdir(tmp_path / "logs") == [B]
 
 
-def test_writes_stop_1_gib_above_the_raft_margin(store, monkeypatch):
+def test_writes_stop_at_the_space_that_raft_needs(store, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1280 * MIB + 3))
+    store.fit(MIB, 1280 * MIB)
     add(store, 0, b"abc")
-    with pytest.raises(Unavailable, match="disk_min_free"):
+    with pytest.raises(Unavailable, match="the journal needs"):
         add(store, 3, b"defg")
     assert store.read(A, 0) == b"abc"
+
+
+def test_a_lower_limit_deletes_at_once_in_the_usual_order(tmp_path, store):
+    for number in range(10):
+        write(store, number, "small/job" if number < 2 else "large/job")
+    store.fit(10 * BLOCK_BYTES, 0)
+    assert kept(tmp_path) == [0, 1, 7, 8, 9]
+    write(store, 10, "large/job")
+    assert kept(tmp_path) == [0, 1, 8, 9, 10]
+
+
+def test_a_deleted_job_loses_only_the_logs_from_before_its_deletion(tmp_path, store):
+    for number, (job, days) in enumerate([("a/gone", 3), ("a/other", 3), ("a/gone", 1)]):
+        write(store, number, job)
+        age(tmp_path, f"{number:064}", days)
+    Store(tmp_path / "logs", 0).forget([("a/gone", (time.time() - 2 * 86_400) * 1000), ("b/c", 0)])
+    assert kept(tmp_path) == [1, 2]
 
 
 def test_gaps_cannot_create_unlimited_files(store, monkeypatch):

@@ -1293,12 +1293,15 @@ class DiskProbe(_message.Message):
     MIN_FREE_BYTES_FIELD_NUMBER: _builtins.int
     SYNC_LATENCY_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    MAX_RUN_LOGS_BYTES_FIELD_NUMBER: _builtins.int
     free_bytes: _builtins.int
     """Available to the node."""
     min_free_bytes: _builtins.int
     """Its `raft.disk_min_free`."""
     error: _builtins.str
     """Why the test failed; empty if it succeeded."""
+    max_run_logs_bytes: _builtins.int
+    """The limit in effect for run logs: `run_logs.size`, or less if the disk has no room for that."""
     @_builtins.property
     def sync_latency(self) -> _duration_pb2.Duration:
         """The median of a few small synced writes."""
@@ -1310,10 +1313,11 @@ class DiskProbe(_message.Message):
         min_free_bytes: _builtins.int = ...,
         sync_latency: _duration_pb2.Duration | None = ...,
         error: _builtins.str = ...,
+        max_run_logs_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["sync_latency", b"sync_latency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "free_bytes", b"free_bytes", "min_free_bytes", b"min_free_bytes", "sync_latency", b"sync_latency"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "free_bytes", b"free_bytes", "max_run_logs_bytes", b"max_run_logs_bytes", "min_free_bytes", b"min_free_bytes", "sync_latency", b"sync_latency"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1336,7 +1340,7 @@ class ArchiveStatus(_message.Message):
     size_bytes: _builtins.int
     """The space that its records take."""
     max_size_bytes: _builtins.int
-    """Its `archive.size`."""
+    """The limit in effect: `archive.size`, or less if the disk has no room for that."""
     gap_count: _builtins.int
     """The periods from which it may lack records."""
     @_builtins.property

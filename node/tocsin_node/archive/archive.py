@@ -25,6 +25,7 @@ from tocsin_node.archive.records import (
 )
 from tocsin_node.core import schemas
 from tocsin_node.core.sharding import HOME
+from tocsin_node.disk_space import DiskWatch
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import keep_running
@@ -38,7 +39,6 @@ NICENESS = 10
 PROMPT_PROCESSES = 3
 ENTRIES_AT_ONCE = 1_000
 DAMAGED_MAX = 100  # being repaired at once; a later read finds the others again
-ABOVE_RAFT_MARGIN_BYTES = 2 * 1024**3  # more than run logs leave, so the archive stops first
 
 log = logging.getLogger("tocsin_node.archive")
 
@@ -57,6 +57,7 @@ class Archive:
         self.contents = Contents()
         self.damaged: dict[Damage, int] = {}
         self._replica, self._node_id = replica, node_id
+        self.disk = DiskWatch(replica, node_id)
         self._feed = feed.Feed(replica)
         folder = replica.config.archive_dir(node_id)
         self._background: Runner = Pool(folder, count=1, niceness=NICENESS, on_work=self._advance)
@@ -197,9 +198,7 @@ class Archive:
 
     async def write(self, batch: Batch, file: str) -> str:
         """As `writing.write`."""
-        raft = self._replica.config.raft
-        margin = raft.disk_min_free_bytes + 2 * raft.disk_reserve_bytes + ABOVE_RAFT_MARGIN_BYTES
-        return await self.change(writing.write, batch, margin, file)
+        return await self.change(writing.write, batch, self.disk.archive.raft_bytes, file)
 
     async def write_entries(self, entries: Sequence[feed.Entry], file: str = "") -> None:
         async for batch in feed.batches(entries, TimeSlice(self._replica.clock)):

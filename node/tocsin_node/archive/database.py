@@ -22,6 +22,7 @@ from tocsin_node.archive.records import TimedOut, Unavailable
 
 FORMAT = 1
 LOCK_WAIT_S = 20.0
+SQLITE_MIN = 3, 24  # for upserts
 # The values of `gone.is_swept`. 0.5.0 lacks the last, which is not written before schema 9.
 UNDECIDED, SWEPT, KEPT = range(3)
 
@@ -124,8 +125,18 @@ class Database:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        with self.sql as sql:
+        with self.writing() as sql, sql:
             sql.execute("BEGIN IMMEDIATE")
+            yield sql
+
+    @contextlib.contextmanager
+    def writing(self) -> Iterator[sqlite3.Connection]:
+        """Surrounds every write and checkpoint, so that no two processes do them at once.
+
+        Most releases of SQLite before 3.51.3 can otherwise lose a commit (the "WAL-reset bug").
+        """
+        sql = self.sql
+        with self._lock("write.lock"):
             yield sql
 
     def value(self, query: str, *parameters: object) -> Any:
@@ -142,7 +153,7 @@ class Database:
 
     def require_space(self, free_bytes: int) -> None:
         if self._folder is not None and shutil.disk_usage(self._folder).free < free_bytes:
-            raise Unavailable(f"its disk has less than {free_bytes / 1024**3:.1f} GiB free")
+            raise Unavailable("its disk has only the space that the journal and snapshots need")
 
     def set_aside(self) -> None:
         """Starts an empty file. The last one stays, because it may be the only copy."""
@@ -190,13 +201,14 @@ class Database:
         return self._folder / f"archive-{number}.db"
 
     def _open(self) -> sqlite3.Connection:
+        _check_library()
         path = ":memory:"
         if self._folder is not None:
             self._number, self._inode = self._newest()
             path = str(self._path(self._number))
         sql = sqlite3.connect(path, timeout=LOCK_WAIT_S, isolation_level=None)
         try:
-            with self._folder_lock():  # so that only one process creates the tables
+            with self._lock("open.lock"):  # so that only one process creates the tables
                 (version,) = sql.execute("PRAGMA user_version").fetchone()
                 if version > FORMAT:
                     raise Unavailable(f"a newer release wrote {path}")
@@ -207,9 +219,20 @@ class Database:
         return sql
 
     @contextlib.contextmanager
-    def _folder_lock(self) -> Iterator[None]:
+    def _lock(self, name: str) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             if self._folder is not None:
-                stack.callback(os.close, descriptor := os.open(self._folder, os.O_RDONLY))
+                descriptor = os.open(self._folder / name, os.O_RDONLY | os.O_CREAT, 0o600)
+                stack.callback(os.close, descriptor)
                 lock(descriptor)
             yield
+
+
+def _check_library() -> None:
+    with contextlib.closing(sqlite3.connect(":memory:")) as sql, contextlib.suppress(sqlite3.Error):
+        if sqlite3.sqlite_version_info >= SQLITE_MIN and sql.execute("SELECT json('0')"):
+            return
+    raise Unavailable(
+        "it needs SQLite {}.{} or later with the JSON functions, ".format(*SQLITE_MIN)
+        + f"and this Python has {sqlite3.sqlite_version}"
+    )

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 
 from msgspec.structs import replace
 
-from tocsin_node.archive.database import Database
+from tocsin_node.archive.database import SWEPT, Database
 from tocsin_node.archive.records import (
     BATCH_BYTES,
     Batch,
@@ -64,6 +64,11 @@ def contents(database: Database) -> Contents:
     file = database.size_bytes(), database.file_id(), database.unused_file()
     oldest_ms = database.value("SELECT min(end_ms) FROM runs") or 0
     return Contents(held_spans(database), _floors(database), *file, oldest_ms)
+
+
+def swept_jobs(database: Database) -> Iterator[tuple[str, int]]:
+    """The names and deletion times of the jobs whose runs have been removed."""
+    return database.sql.execute("SELECT job, time_ms FROM gone WHERE is_swept = ?", (SWEPT,))
 
 
 def _floors(database: Database) -> list[Floor]:

@@ -14,6 +14,7 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.removed import Removed
 
 STEP_ROWS = 6_000  # as many as a batch of the feed can have, since the two take turns
+STEP_BYTES = 8 * 1024**2  # Erasing them takes as much space again in the write-ahead log.
 EVICTED_SHARE = 0.02  # of the largest namespace, before the sizes are compared again
 # Current definitions cannot be evicted. History keeps this share of the size even if they fill it.
 HISTORY_SHARE = 0.1
@@ -38,7 +39,8 @@ def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:
                 return True
     if database.value("PRAGMA freelist_count") < STEP_ROWS:
         return False
-    database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
+    with database.writing() as sql:
+        sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
     return True
 
 
@@ -50,13 +52,14 @@ def _is_over(database: Database, size_bytes: int) -> bool:
 
 def compact(database: Database) -> None:
     """Frees unused pages, and empties the write-ahead log, which still holds removed records."""
-    database.sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
-    # Writers wait while the checkpoint waits for a reader, so it gives up soon.
-    database.sql.execute("PRAGMA busy_timeout = 100")
-    try:
-        database.value("PRAGMA wal_checkpoint(TRUNCATE)")
-    finally:
-        database.sql.execute(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1_000:.0f}")
+    with database.writing() as sql:
+        sql.executescript(f"PRAGMA incremental_vacuum({STEP_ROWS})")
+        # Writers wait while the checkpoint waits for a reader, so it gives up soon.
+        sql.execute("PRAGMA busy_timeout = 100")
+        try:
+            database.value("PRAGMA wal_checkpoint(TRUNCATE)")
+        finally:
+            sql.execute(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1_000:.0f}")
 
 
 def gone_jobs(database: Database, status: int, after: Removed) -> list[Removed]:
@@ -83,12 +86,9 @@ def sweep(database: Database, jobs: list[Removed]) -> list[Removed]:
     left = STEP_ROWS
     with database.transaction() as sql:
         for at, job in enumerate(jobs):
-            left -= sql.execute(
-                "DELETE FROM runs WHERE rowid IN "
-                "(SELECT rowid FROM runs WHERE job = ? AND uid = ? AND restore_ms <= ? LIMIT ?)",
-                (job.name, job.uid, job.time_ms, left),
-            ).rowcount
-            if not left:
+            own = "job = ? AND uid = ? AND restore_ms <= ?"
+            left -= _delete(sql, "runs", own, astuple(job))[0]
+            if left <= 0:
                 return jobs[at:]
             sql.execute(
                 "UPDATE gone SET is_swept = 1 WHERE (job, uid, time_ms) = (?, ?, ?)", astuple(job)
@@ -98,8 +98,7 @@ def sweep(database: Database, jobs: list[Removed]) -> list[Removed]:
 
 def _expire(sql: sqlite3.Connection, oldest_ms: int) -> bool:
     for table, column in _AGES_FROM.items():
-        old = f"SELECT rowid FROM {table} WHERE {column} <= ? LIMIT {STEP_ROWS}"  # noqa: S608
-        if sql.execute(f"DELETE FROM {table} WHERE rowid IN ({old})", (oldest_ms,)).rowcount:  # noqa: S608
+        if _delete(sql, table, f"{column} <= ?", (oldest_ms,))[0]:
             for each in _AGES_FROM:
                 raise_floor(sql, Floor(each, "", oldest_ms))
             sql.execute("DELETE FROM gone WHERE is_swept = 1 AND time_ms <= ?", (oldest_ms,))
@@ -119,20 +118,33 @@ def _evict(sql: sqlite3.Connection) -> int:
     table, namespace, held_bytes = sql.execute(largest).fetchone()
     if not held_bytes:
         return 0
-    oldest = sql.execute(
+    oldest = "namespace = ? AND time NOTNULL ORDER BY time"
+    work, last_ms = _delete(sql, table, oldest, (namespace,), held_bytes * EVICTED_SHARE)
+    if work:
+        raise_floor(sql, Floor(table, namespace, last_ms))
+    return work
+
+
+def _delete(
+    sql: sqlite3.Connection,
+    table: str,
+    where: str,
+    values: tuple[object, ...],
+    most_bytes: float = STEP_BYTES,
+) -> tuple[int, int]:
+    """Deletes up to a step's rows. Returns the work, of `STEP_ROWS`, and the last row's time."""
+    found = sql.execute(
         f"SELECT rowid, {_AGES_FROM[table]} AS time, length(record) FROM {table} "  # noqa: S608
-        f"WHERE namespace = ? AND time NOTNULL ORDER BY time LIMIT {STEP_ROWS}",
-        (namespace,),
+        f"WHERE {where} LIMIT {STEP_ROWS}",
+        values,
     )
-    rows, left_bytes = [], held_bytes * EVICTED_SHARE
-    while left_bytes > 0 and (row := oldest.fetchone()):
-        rows.append(row)
-        left_bytes -= row[2]
-    oldest.close()
-    if rows:
-        sql.executemany(f"DELETE FROM {table} WHERE rowid = ?", (row[:1] for row in rows))  # noqa: S608
-        raise_floor(sql, Floor(table, namespace, rows[-1][1]))
-    return len(rows)
+    rows, size, last_ms = [], 0, 0
+    while size < min(most_bytes, STEP_BYTES) and (row := found.fetchone()):
+        rows.append(row[:1])
+        last_ms, size = row[1], size + row[2]
+    found.close()
+    sql.executemany(f"DELETE FROM {table} WHERE rowid = ?", rows)  # noqa: S608
+    return max(len(rows), size * STEP_ROWS // STEP_BYTES), last_ms
 
 
 def current_jobs(database: Database, after: str) -> list[tuple[str, int, int, int]]:

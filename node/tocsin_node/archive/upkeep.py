@@ -73,11 +73,12 @@ class Upkeep:
                 await step()
 
     async def _trim(self) -> None:
-        archive, limits = self._archive, self._replica.config.archive
+        archive, disk = self._archive, self._archive.disk
         await archive.refresh()
         await self._apply_deletions()
-        while await archive.change(removing.trim, self._oldest_ms(), limits.size_bytes):
-            pass
+        while await archive.change(removing.trim, self._oldest_ms(), disk.archive.limit_bytes):
+            if disk.archive.limit_bytes < self._replica.config.archive.size_bytes:
+                await archive.change(removing.compact)  # A low disk needs the space at once.
         marks, done = self._replica.state.access.offboarded, self._offboarded
         if marks != done and await archive.flush(PAUSE_S):
             marks, skew_ms = dict(marks), self._replica.clock.max_skew_ms

@@ -9,6 +9,7 @@ from datetime import timedelta
 from tocsin.diagnostics import DiskProbe
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
+from tocsin_node.disk_space import logs_room
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runtime.listening import listen
 from tocsin_node.security import certs
@@ -34,6 +35,7 @@ def probe_disk(config: Config, node_id: str) -> DiskProbe:
             free_bytes=DISK.free_bytes(folder),
             min_free_bytes=config.raft.disk_min_free_bytes,
             sync_latency=timedelta(milliseconds=statistics.median(times_ms)),
+            max_run_logs_bytes=logs_room(config, node_id).limit_bytes,
         )
     except OSError as error:
         return DiskProbe(error=f"cannot write to {wanted}: {error.strerror}")

@@ -21,7 +21,7 @@ import shutil
 import sys
 import threading
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -34,7 +34,6 @@ from tocsin_node.clock.clocks import HostClock
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.index import Entry, LogIndex
 
-ABOVE_RAFT_MARGIN_BYTES = 1024**3
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
 FULL = 0.99  # above this share of a limit, a copy displaces another log
@@ -92,7 +91,7 @@ class Store:
         self._folder = folder
         self._disk = folder.parent  # exists before the first log does
         self._clock = HostClock()  # file times are the host's, not the cluster's
-        self._free_min = raft_margin_bytes + ABOVE_RAFT_MARGIN_BYTES
+        self._free_min = raft_margin_bytes
         self._limits = limits or Limits()
         self._lock = threading.Lock()
         self._index = LogIndex()
@@ -103,6 +102,33 @@ class Store:
         with self._lock:
             self._load()
             return self._index.counts.total
+
+    def size_bytes(self) -> int:
+        with self._lock:
+            self._load()
+            return self._index.sizes.total
+
+    def fit(self, total_bytes: int, raft_margin_bytes: int) -> None:
+        """Changes the size limit, and the free space that must be left."""
+        with self._lock:
+            self._load()
+            self._limits = replace(self._limits, total_bytes=total_bytes)
+            self._free_min = raft_margin_bytes
+            self._evict()
+
+    def forget(self, deleted: Iterable[tuple[str, int]]) -> None:
+        """Deletes the logs that jobs had at their deletion, given as names and Unix ms."""
+        with self._lock:
+            self._load()
+            entries = self._index.entries.copy()
+        ends_ms = {entry.job: 0 for entry in entries.values()}
+        for job, time_ms in deleted:
+            if (digest := _digest(job)) in ends_ms:
+                ends_ms[digest] = max(ends_ms[digest], time_ms)
+        for key, entry in entries.items():
+            with self._lock:
+                if entry.written_s * 1000 <= ends_ms[entry.job] and key in self._index.entries:
+                    self._delete(key)
 
     def newest_first(self) -> list[str]:
         with self._lock:
@@ -122,9 +148,8 @@ class Store:
     ) -> None:
         """Stores a chunk of a log of `job`. Raises Unavailable if the disk cannot take it."""
         owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
-        digest = hashlib.sha256(job.encode()).hexdigest()[:16]
         with self._writing(key, len(data)):
-            held = self._open(key, owner, digest, namespace_of(job))
+            held = self._open(key, owner, _digest(job), namespace_of(job))
             if held.final_size is None:
                 if failed:
                     self._add_to(key, "failed")
@@ -247,7 +272,7 @@ class Store:
             with self._lock:
                 self._load()
                 if not self._has_room(size):
-                    raise Unavailable("less than 1 GiB is free above raft.disk_min_free")
+                    raise Unavailable("the disk has only the space that the journal needs")
                 try:
                     yield
                 finally:
@@ -324,6 +349,10 @@ class Store:
         written_s = self._clock.wall_ms() / 1000 - (held.idle_s or 0.0)
         names = sys.intern(held.namespace), sys.intern(held.job)
         return Entry(BLOCK_BYTES * blocks, *names, held.failed, written_s)
+
+
+def _digest(job: str) -> str:
+    return hashlib.sha256(job.encode()).hexdigest()[:16]
 
 
 def _outside(start: int, end: int, ranges: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:

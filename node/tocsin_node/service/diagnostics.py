@@ -65,7 +65,7 @@ class DiagnosticMethods:
             status, shown = self.archive.status(), response.archive
             shown.enabled, shown.gap_count = status.is_on, status.gap_count
             shown.size_bytes = status.size_bytes
-            shown.max_size_bytes = replica.config.archive.size_bytes
+            shown.max_size_bytes = self.archive.disk.archive.limit_bytes
             shown.reach.FromMilliseconds(status.reach_ms)
             shown.lag.FromMilliseconds(status.lag_ms)
         if request.probe:
@@ -77,6 +77,7 @@ class DiagnosticMethods:
             response.link_faults.update(faults)
             response.disk.free_bytes, response.disk.error = disk.free_bytes, disk.error
             response.disk.min_free_bytes = disk.min_free_bytes
+            response.disk.max_run_logs_bytes = disk.max_run_logs_bytes
             response.disk.sync_latency.FromTimedelta(disk.sync_latency)
         return response
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -11,6 +12,7 @@ from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Contents, Cursor, Page, Unavailable
 from tocsin_node.archive.upkeep import Upkeep
 from tocsin_node.group import RaftGroup
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.shards.procedures import Peers, Procedure, Procedures
 
 CONTENTS = Procedure("archive_contents", bool, Contents, any_node=True)
@@ -26,16 +28,21 @@ class Archives:
     def __init__(self, group: RaftGroup, peers: Peers, procedures: Procedures) -> None:
         self._replica, self._archive, self._peers = group.replica, group.archive, peers
         self._upkeep = Upkeep(group.replica, group.archive, self)
+        self._watching: asyncio.Task[None] | None = None
         procedures.add(CONTENTS, lambda _: self._serve(reading.contents))
         procedures.add(PAGE, lambda cursor: self._serve(reading.page, cursor))
 
     def start(self, database: Database | None = None) -> None:
         """As `Archive.start`."""
+        if database is None:
+            self._watching = keep_running(self._archive.disk.run, "measuring the disk")
         if self._replica.config.archive.enabled:
             self._archive.start(database)
             self._upkeep.start()
 
     async def stop(self) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
         self._upkeep.stop()
         await self._archive.stop()
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import codecs
 import contextlib
+import functools
 import logging
+import math
 import re
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -31,6 +33,10 @@ from tocsin._runlog import (
 )
 from tocsin.errors import Overloaded, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
+from tocsin_node import disk_space
+from tocsin_node.archive import reading, records
+from tocsin_node.archive.database import Database
+from tocsin_node.config import Config
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.calls import MEMBER_PATH
@@ -115,7 +121,8 @@ async def running(app: Starlette) -> AsyncIterator[None]:
             store = own = Store(folder, config.raft.disk_min_free_bytes, limits)
             state.log_repair = repair = Repair(settings.node_id, own, ca)
             cleanup.callback(repair.close)
-            cleanup.callback(keep_running(lambda: _expire(own), "deleting expired run logs").cancel)
+            upkeep = functools.partial(_keep_limits, own, config, settings.node_id)
+            cleanup.callback(keep_running(upkeep, "deleting old run logs").cancel)
             cleanup.callback(keep_running(lambda: _repair(app), "repairing run logs").cancel)
         state.log_slots = defaultdict(lambda: Turns(CALLS_MAX))
         state.logs = ClusterLogs(state.backend.call, ca, settings.node_id or None, store)
@@ -131,13 +138,28 @@ async def _repair(app: Starlette) -> None:
     app.state.node_link.on_handed_over()
 
 
-async def _expire(store: Store) -> None:
+async def _keep_limits(store: Store, config: Config, node_id: str) -> None:
+    def fit() -> None:
+        with contextlib.suppress(OSError):  # A full disk must not prevent the rest.
+            disk_space.publish_logs_size(config, node_id, store.size_bytes())
+        room = disk_space.logs_room(config, node_id)
+        store.fit(room.limit_bytes, room.raft_bytes)
+
+    def expire() -> None:
+        store.expire()
+        if config.archive.enabled and store.count():
+            with contextlib.closing(Database(config.archive_dir(node_id))) as file:
+                file.run(lambda _: store.forget(reading.swept_jobs(file)))
+
     while True:
         try:
-            await asyncio.to_thread(store.expire)
-        except OSError as error:
+            await asyncio.to_thread(expire)
+        except (OSError, records.Unavailable) as error:
             log.warning("cannot delete expired run logs: %s", error)
-        await asyncio.sleep(EXPIRE_EVERY_S)
+        for _ in range(math.ceil(EXPIRE_EVERY_S / disk_space.MEASURE_EVERY_S)):
+            with contextlib.suppress(OSError):  # The node reports a failing disk.
+                await asyncio.to_thread(fit)
+            await asyncio.sleep(disk_space.MEASURE_EVERY_S)
 
 
 async def _read(request: Request) -> Response:

@@ -9,10 +9,13 @@ from tocsin.cli.doctor._checks import Finding, Level, graded
 from tocsin.diagnostics import NodeDiagnostics
 
 LAG_WARNING = timedelta(minutes=5)
-SIZE_WARNING = 1.05  # of `archive.size`, which a write can exceed until the next trim
+SIZE_WARNING = 1.05  # of the limit, which a write can exceed until the next trim
 
 _TURN_ON = "set archive: {enabled: true} in the cluster file and restart"
-_RAISE_SIZE = "raise archive.size: current job definitions fill it, and they are never removed"
+_RAISE_SIZE = (
+    "raise archive.size, or enlarge the disk if the limit is below that: "
+    "current job definitions fill the archive, and they are never removed"
+)
 _FILL_GAPS = (
     "start every node and clear any archive alarm; "
     "a gap that no node can fill lasts for archive.retention"

@@ -118,10 +118,12 @@ def disk(name: str, probe: DiskProbe) -> Iterator[Finding]:
         warns=probe.sync_latency >= SYNC_WARNING,
         fix="put data_dir on a local SSD without other heavy writers",
     )
+    logs = probe.max_run_logs_bytes  # 0 from an older release
     yield graded(
         "space",
         name,
-        f"{probe.free_bytes >> 20} MiB free; writes stop below {probe.min_free_bytes >> 20} MiB",
+        f"{probe.free_bytes >> 20} MiB free; writes stop below {probe.min_free_bytes >> 20} MiB"
+        + (f"; run logs can take {logs >> 20} MiB" if logs else ""),
         fails=probe.free_bytes < probe.min_free_bytes,
         warns=probe.free_bytes < FREE_WARNING_FACTOR * probe.min_free_bytes,
         fix="enlarge the disk or free space on it, but delete nothing in the node's directory",

@@ -1,0 +1,172 @@
+"""A node writes three times as much history as its ext4 volume holds."""
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import sys
+import time
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.chaos.disks import run
+from tests.support.shard_processes import ShardedCluster
+from tests.support.web_cluster import with_web, working
+from tocsin import Every, Job, NotFound, OverlapPolicy, RunState, Worker
+from tocsin_node.security.provision import NEW_SETTINGS
+from tocsin_node.verify.scratch import Scratch
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting an image needs root")
+
+MIB = 1024**2
+INPUT, LOG = b"i" * (256 * 1024), ("o" * 4_095 + "\n") * 256
+KEPT = 16  # runs of each job in memory
+LATE_S = 5.0
+SMALL_RAFT = "raft: {segment: 4MiB, snapshot_every: 8MiB, disk_reserve: 1MiB, disk_min_free: 8MiB}"
+
+
+@contextlib.contextmanager
+def node_on_volume(folder, size, settings):
+    """Yields a cluster of one node, and its volume, which is mounted only for that node."""
+    scratch = Scratch(folder, ["n1"], yaml.safe_dump(NEW_SETTINGS) + settings)
+    scratch.config.write_text(with_web(scratch.config.read_text()))
+    data, image = folder / "data", folder / "volume.img"
+    data.mkdir()
+    with image.open("xb") as file:
+        file.truncate(size)
+    run("mkfs.ext4", "-q", "-T", "default", image)
+    mount = 'mount -o loop "$0" "$1" && shift && exec "$@"'
+    scratch.through["n1"] = ["unshare", "-m", "sh", "-c", mount, str(image), str(data)]
+    try:
+        cluster = ShardedCluster(scratch)
+        cluster.start()
+        yield cluster, Path(f"/proc/{scratch.processes['n1'].pid}/root{data}")
+    finally:
+        scratch.stop()
+        image.unlink()
+
+
+async def log_of(client, name):
+    return b"".join([bytes(chunk) async for chunk in client.read_log(name, follow=True)]).decode()
+
+
+async def doctor(cluster):
+    done = await asyncio.to_thread(cluster.tocsin, "doctor", "-o", "json")
+    return {each["check"]: each for each in json.loads(done.stdout)["findings"]}
+
+
+@contextlib.asynccontextmanager
+async def worker(cluster, slots):
+    async def loud(context, payload):
+        print(LOG, end="")
+
+    async def tick(context, payload):
+        pass
+
+    created = Worker(str(cluster.scratch.config), slots=slots)
+    created.add_handler("loud", loud, raw=True)
+    created.add_handler("tick", tick, raw=True)
+    with open(os.devnull, "w") as null, contextlib.redirect_stdout(null):  # noqa: ASYNC230
+        async with working(created):
+            yield
+
+
+async def overflow(cluster, volume, size, jobs, at_once):
+    """Writes the history, and checks it and the schedule."""
+    names, free, began = [], [], time.monotonic()
+    async with cluster.client() as client, worker(cluster, at_once + 4):
+
+        async def execute(job):
+            ended = await client.wait_run((await client.trigger(job, payload=INPUT)).name)
+            assert ended.state is RunState.SUCCEEDED
+            return ended.name
+
+        async def is_trimmed():
+            archive = (await client.node_diagnostics("n1")).archive
+            return archive.size_bytes <= archive.max_size_bytes
+
+        for job in jobs:
+            await client.create_job(
+                Job(name=job, handler="loud", overlap_policy=OverlapPolicy.ALLOW, keep_runs=KEPT)
+            )
+        await client.apply_job(Job(name="quiet/tick", handler="tick", schedules=[Every("1s")]))
+        first_tick = await execute("quiet/tick")
+        while len(names) * (len(INPUT) + len(LOG)) < 3 * size:
+            names += await asyncio.gather(*(execute(jobs[n % len(jobs)]) for n in range(at_once)))
+            assert await log_of(client, names[-1]) == LOG  # This also paces the uploads.
+            free.append(shutil.disk_usage(volume).free)
+        took_s = time.monotonic() - began
+
+        ticks = [each async for each in client.list_runs("quiet/tick", with_archived=True)]
+        assert first_tick in [each.name for each in ticks]  # A small namespace loses nothing.
+        ticks = [each for each in ticks if each.nominal_time and each.attempts]
+        times = sorted(each.nominal_time for each in ticks)
+        assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))]
+        assert len(times) > took_s - 2 * LATE_S
+        late = sorted((t.attempts[0].start_time - t.nominal_time).total_seconds() for t in ticks)
+        await cluster.until("the archive is within its limit", is_trimmed)
+        found = await doctor(cluster)
+        print(
+            f"{len(names)} runs in {took_s:.0f} s; least free {min(free) >> 20} MiB; {len(late)} "
+            f"ticks, late by {late[len(late) // 2]:.3f} s (median) and {late[-1]:.3f} s (most)",
+            *(found[check]["message"] for check in ("archive", "space")),
+            sep="\n",
+            file=sys.stderr,
+        )
+        assert late[-1] < LATE_S
+        assert [found[check]["level"] for check in ("archive", "space")] == ["ok", "ok"]
+        report = await client.node_diagnostics("n1", probe=True)
+        assert min(free) > report.disk.min_free_bytes
+        assert size / 8 < report.archive.max_size_bytes < size / 2
+        assert size / 8 < report.disk.max_run_logs_bytes < size / 2
+        assert "cannot write the archive" not in cluster.scratch.tail("n1", 10_000)
+        for name in names[-3 * KEPT :]:  # Most of these are only in the archive.
+            assert (await client.get_run(name, with_archived=True)).state is RunState.SUCCEEDED
+            assert await log_of(client, name) == LOG
+        with pytest.raises(NotFound):
+            await client.get_run(names[0], with_archived=True)
+    return names
+
+
+async def test_a_3_gib_volume_with_default_settings(tmp_path):
+    with node_on_volume(tmp_path, 3072 * MIB, "") as (cluster, volume):
+        await overflow(cluster, volume, 3072 * MIB, ["a/loud"], 64)
+
+
+async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
+    size = 384 * MIB
+    with node_on_volume(tmp_path, size, SMALL_RAFT) as (cluster, volume):
+        async with cluster.client() as client:
+            await cluster.leader(client)
+            await client.move_namespaces(["b"], to=await cluster.add_shard(client))
+        names = await overflow(cluster, volume, size, ["a/loud", "b/loud"], 16)
+        floor = shutil.disk_usage(volume).total // 20
+
+        async with cluster.client() as client:
+
+            async def has_alarm():
+                return "disk" in (await client.node_diagnostics("n1")).alarm_kinds.values()
+
+            async def is_at_floor():
+                with (volume / "other").open("ab") as file:
+                    file.write(bytes(max(0, shutil.disk_usage(volume).free - 32 * MIB)))
+                report = await client.node_diagnostics("n1", probe=True)
+                logs = sum(path.stat().st_size for path in volume.glob("n1/logs/*/0"))
+                return max(report.archive.size_bytes, logs) <= floor and await has_alarm()
+
+            async def has_recovered():
+                return not await has_alarm()
+
+            assert not await has_alarm()
+            await cluster.until("the history is at its floor", is_at_floor)
+            report = await client.node_diagnostics("n1", probe=True)
+            assert report.archive.max_size_bytes == report.disk.max_run_logs_bytes == floor
+            assert report.archive.size_bytes > 0.9 * floor
+            assert await log_of(client, names[-1]) == LOG
+            await client.get_run(names[-3 * KEPT], with_archived=True)
+            (volume / "other").unlink()
+            await cluster.until("the alarm has ended", has_recovered)
