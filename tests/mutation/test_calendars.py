@@ -26,7 +26,7 @@ MUTATIONS = (
     Mutation(
         "a job that waits for a change is edited",
         jobs._stale_plan,
-        "state.wide_active and bulk.holding(state, job) is not None",
+        "state.wide_active and (change := bulk.holding(state, job)) is not None",
         "False",
     ),
     Mutation(
