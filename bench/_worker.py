@@ -25,7 +25,7 @@ from pathlib import Path
 from bench import _scripted
 from bench._workload import NOTE, PROBE_HANDLER, TICK_HANDLER, fails_first
 from tocsin import Context, Worker
-from tocsin._transport.channel import Pool, resolve
+from tocsin._transport.channel import Pool, open_session, resolve
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin.v1 import worker_pb2
 
@@ -115,7 +115,7 @@ async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, not
             reads_confirmations=True,
         )
         work = _scripted.serve(
-            lambda: pool.session(plan.leader), connecting, hello, plan.traits, note
+            lambda: open_session(pool, plan.leader), connecting, hello, plan.traits, note
         )
         sessions.append(asyncio.create_task(work))
     serving = asyncio.gather(*sessions)

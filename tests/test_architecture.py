@@ -135,11 +135,15 @@ def test_imports_form_no_circle() -> None:
     graphlib.TopologicalSorter(imports).prepare()  # its CycleError names the modules
 
 
-def test_the_workers_modules_form_no_circle_even_for_type_checking() -> None:
+@pytest.mark.parametrize(
+    ("package", "importer", "imported"),
+    [("tocsin.worker", "_shards", "_session"), ("tocsin._transport", "link", "stubs")],
+)
+def test_a_packages_modules_form_no_circle_even_for_type_checking(package, importer, imported):
     graph = grimp.build_graph("tocsin", cache_dir=None)
-    own = graph.find_children("tocsin.worker")
+    own = graph.find_descendants(package)
     imports = {module: graph.find_modules_directly_imported_by(module) & own for module in own}
-    assert "tocsin.worker._session" in imports["tocsin.worker._shards"]
+    assert f"{package}.{imported}" in imports[f"{package}.{importer}"]
     graphlib.TopologicalSorter(imports).prepare()
 
 

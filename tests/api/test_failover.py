@@ -9,7 +9,8 @@ import pytest
 from tests.support.api import DEADLINE_S, config, create, refusal, running, until
 from tocsin import AsyncClient, RunState, Worker
 from tocsin._transport import retry, search
-from tocsin._transport.channel import _grpc, _pool
+from tocsin._transport import stubs as node_stubs
+from tocsin._transport.channel import _pool
 from tocsin.v1 import cluster_pb2, job_pb2, worker_pb2
 from tocsin.worker import _connection
 from tocsin_node.api import forwarder
@@ -78,8 +79,10 @@ async def net(tmp_path, monkeypatch):
     monkeypatch.setattr(_pool, "STREAM_SILENCE_MAX", 600)
     monkeypatch.setattr(_connection, "SILENCE_MAX", 600)
     monkeypatch.setattr(_connection, "FIRST_FRAME_WITHIN", 600)
-    options = [o for o in _grpc.CHANNEL_OPTIONS if "keepalive" not in o[0] and "ping" not in o[0]]
-    monkeypatch.setattr(_grpc, "CHANNEL_OPTIONS", options)
+    options = [
+        o for o in node_stubs.CHANNEL_OPTIONS if "keepalive" not in o[0] and "ping" not in o[0]
+    ]
+    monkeypatch.setattr(node_stubs, "CHANNEL_OPTIONS", options)
     async with running(config(tmp_path, 3)) as cluster:
         network = Network(cluster)
         real = _pool.open_channel

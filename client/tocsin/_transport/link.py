@@ -11,15 +11,13 @@ import contextlib
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc
 
 from tocsin._transport import retry
 from tocsin._transport.schemas import Confirmed
-
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Stubs
+from tocsin._transport.stubs import Stubs
 
 SUSPECT_AFTER = 1.0  # seconds of silence before other nodes are asked who leads
 RECONNECT_AFTER = 2.0  # seconds of failures before the connection is replaced

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from tocsin._transport import retry
-from tocsin._transport.channel import StreamBroken
+from tocsin._transport.channel import StreamBroken, open_triggers
 from tocsin._transport.retry import Failure, Retry
 from tocsin.client._later import needing_release
 from tocsin.v1 import job_pb2, run_pb2
@@ -171,7 +171,7 @@ class _Batcher:
         """Uses a stream to one node until it ends. Returns its failure, or None if it was idle."""
         self._answered = False
         self._heard_time = self.loop.time()
-        stream = self._pool.triggers(node)
+        stream = open_triggers(self._pool, node)
         reading = self.loop.create_task(self._read(stream))
         failure: Failure | None = stream.failure("CANCELLED", "the client was closed")
         try:

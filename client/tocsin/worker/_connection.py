@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
 from tocsin import _convert
-from tocsin._transport.channel import Pool, SessionStream, StreamBroken
+from tocsin._transport.channel import Pool, SessionStream, StreamBroken, open_session
 from tocsin._transport.link import SUSPECT_AFTER
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import worker_pb2
@@ -157,7 +157,7 @@ class Connection:
         if self._next_pool is not None:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
-        stream = self._pool.session(await self._pool.choose(self._avoid))
+        stream = open_session(self._pool, await self._pool.choose(self._avoid))
         stream.suspects_silence = self._slow_dials is None and not self._is_in_crowd()
         within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
         if self.pace is not None:

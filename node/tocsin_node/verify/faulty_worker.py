@@ -12,7 +12,7 @@ import contextlib
 import uuid
 from collections.abc import Mapping, Sequence
 
-from tocsin._transport.channel import Pool, SessionStream, StreamBroken
+from tocsin._transport.channel import Pool, SessionStream, StreamBroken, open_session
 from tocsin.v1 import worker_pb2
 from tocsin_node.verify.history import Report
 from tocsin_node.verify.target import Target
@@ -62,7 +62,7 @@ class FaultyWorker:
         async with asyncio.timeout(PATIENCE_S):
             while self._stream is None:
                 for node in self._nodes:
-                    self._stream = await self._greet(self._pool.session(node))
+                    self._stream = await self._greet(open_session(self._pool, node))
                     if self._stream is not None:
                         break
                 else:

@@ -1,10 +1,16 @@
 """gRPC connections to a cluster: `resolve` finds the nodes, and a `Router` calls them."""
 
 from tocsin._transport.channel._endpoints import Nodes, resolve
-from tocsin._transport.channel._grpc import Stubs, open_channel, quiet_poller
 from tocsin._transport.channel._pool import Caller, Pool
 from tocsin._transport.channel._router import BaseRouter, Router
-from tocsin._transport.channel._stream import SessionStream, StreamBroken, TriggerStream
+from tocsin._transport.channel._status import StreamBroken
+from tocsin._transport.channel._stream import (
+    SessionStream,
+    TriggerStream,
+    open_session,
+    open_triggers,
+)
+from tocsin._transport.stubs import Stubs, open_channel, quiet_poller
 
 __all__ = [
     "BaseRouter",
@@ -17,6 +23,8 @@ __all__ = [
     "Stubs",
     "TriggerStream",
     "open_channel",
+    "open_session",
+    "open_triggers",
     "quiet_poller",
     "resolve",
 ]

@@ -31,9 +31,7 @@ from tocsin._newer_fields import newest_field
 from tocsin._transport import call_queue, discovery, partial
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
-from tocsin._transport.channel._grpc import Stubs, open_channel
-from tocsin._transport.channel._status import with_details, with_error_details
-from tocsin._transport.channel._stream import SessionStream, StreamBroken, TriggerStream
+from tocsin._transport.channel._status import StreamBroken, with_details, with_error_details
 from tocsin._transport.directory import OWNER, SHARD, SHARD_AWARE
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
@@ -47,6 +45,7 @@ from tocsin._transport.search import (
     find_successor,
     headers,
 )
+from tocsin._transport.stubs import Stubs, open_channel
 from tocsin.errors import ApiError
 from tocsin.v1 import cluster_pb2
 
@@ -329,14 +328,6 @@ class Pool:
         """A semaphore to hold while opening a stream, which may be retried for a long time."""
         self._check_owner()
         return self._openings
-
-    def session(self, node: str) -> SessionStream:
-        """Opens a worker session with one node; nothing is sent before the first frame."""
-        return SessionStream(self, node, lambda stubs: stubs.workers.Session)
-
-    def triggers(self, node: str) -> TriggerStream:
-        """Opens a stream of triggers to one node."""
-        return TriggerStream(self, node, lambda stubs: stubs.jobs.StreamTriggers)
 
     async def choose(self, avoid: str | None = None, *, within: float = math.inf) -> str:
         """As `pick`, but a newly named leader first gets a moment to connect.

@@ -16,8 +16,7 @@ from typing import Any, TypeVar
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel import _pool
 from tocsin._transport.channel._pool import Caller, Pool, Streaming, Unary
-from tocsin._transport.channel._status import refuse_too_large
-from tocsin._transport.channel._stream import StreamBroken
+from tocsin._transport.channel._status import StreamBroken, refuse_too_large
 from tocsin._transport.directory import PINNED, Directory, depends_on_port, namespace_of
 from tocsin._transport.retry import Failure, Retry
 from tocsin.errors import ApiError

@@ -1,4 +1,4 @@
-"""Decodes gRPC status details, and reports messages that exceed the size limit."""
+"""Failures of calls and streams: gRPC status details, and messages over the size limit."""
 
 from __future__ import annotations
 
@@ -10,13 +10,19 @@ from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from tocsin._transport.channel._grpc import (
-    MESSAGE_BYTES_MAX,
-)
 from tocsin._transport.retry import Failure
+from tocsin._transport.stubs import MESSAGE_BYTES_MAX
 from tocsin.errors import InvalidArgument
 
 _TOO_LARGE = "larger than max"  # in gRPC's error for an oversized request or response
+
+
+class StreamBroken(Exception):
+    """A stream has ended with `failure`."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.summary())
+        self.failure = failure
 
 
 def with_error_details(failure: Failure, error: grpc.aio.AioRpcError) -> Failure:

@@ -10,15 +10,15 @@ import grpc
 
 from tocsin._newer_fields import newest_field
 from tocsin._transport import retry
-from tocsin._transport.channel._grpc import Stubs
+from tocsin._transport.channel._pool import Pool
+from tocsin._transport.channel._status import StreamBroken
 from tocsin._transport.link import Superseded
 from tocsin._transport.retry import Failure
+from tocsin._transport.stubs import Stubs
 from tocsin.v1 import job_pb2, worker_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
-
-    from tocsin._transport.channel._pool import Pool
 
 _RELAY = "tocsin-relay"
 _UNEXPECTED = 3_600.0  # seconds; longer than any stream stays silent
@@ -126,9 +126,11 @@ SessionStream = Stream[worker_pb2.SessionRequest, worker_pb2.SessionResponse]
 TriggerStream = Stream[job_pb2.StreamTriggersRequest, job_pb2.StreamTriggersResponse]
 
 
-class StreamBroken(Exception):
-    """A stream has ended with `failure`."""
+def open_session(pool: Pool, node: str) -> SessionStream:
+    """Opens a worker session with one node; nothing is sent before the first frame."""
+    return SessionStream(pool, node, lambda stubs: stubs.workers.Session)
 
-    def __init__(self, failure: Failure) -> None:
-        super().__init__(failure.summary())
-        self.failure = failure
+
+def open_triggers(pool: Pool, node: str) -> TriggerStream:
+    """Opens a stream of triggers to one node."""
+    return TriggerStream(pool, node, lambda stubs: stubs.jobs.StreamTriggers)
