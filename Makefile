@@ -11,7 +11,7 @@ SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 # A test that hangs fails with its name and its threads' stacks. The long tests of `make chaos` have no limit.
 TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it.
-MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
+MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos containers hosts kubernetes mutation openapi system)
 CLIENT_SUITE := $(addprefix tests/,apps cli client crontab features imports inputs testing tracing worker workers)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
@@ -19,7 +19,7 @@ NEWEST_PYTHON := 3.15.0
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-slow test-newest test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-slow test-newest test-system test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs docs-site check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
@@ -61,6 +61,9 @@ test-system: .venv/.installed ## run the tests that need root, the packages in .
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
 	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(TIME_LIMIT) $(ARGS)
+
+test-containers: .venv/.installed .tools/compose/.installed .tools/containers/.installed ## build the image and run the Compose file on podman; needs root and the packages in .ci/packages
+	$(BIN)/python -m pytest tests/containers $(TIME_LIMIT) $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
@@ -191,8 +194,19 @@ clean: ## remove environments, caches and build output
 	@touch $@
 
 .tools/kubernetes/.installed: tests/kubernetes/programs.lock
+.tools/compose/.installed: tests/containers/programs.lock
+.tools/kubernetes/.installed .tools/compose/.installed:
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge --file $<
+	@touch $@
+
+# The base image of the container tests, from this machine's Debian release and package source.
+.tools/containers/.installed:
+	rm -rf $(@D)
+	mkdir -p $(@D)
+	. /etc/os-release && mmdebstrap --quiet --variant=apt --include=python3-venv,ca-certificates \
+	  --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $(@D)/base.tar \
+	  "$$(apt-get indextargets --format '$$(REPO_URI)' 'Origin: Debian' "Codename: $$VERSION_CODENAME" | head -n 1)"
 	@touch $@
 
 .tools/newest/.installed: requirements.lock pyproject.toml

@@ -1,5 +1,8 @@
 # From the repository root: docker build -f deploy/Dockerfile -t tocsin:local .
-FROM python:3.11-slim-bookworm AS build
+# BASE can be any Debian or Ubuntu image with Python 3.11 or later and its venv module.
+ARG BASE=python:3.11-slim-bookworm
+
+FROM $BASE AS build
 WORKDIR /src
 COPY pyproject.toml requirements.lock README.md LICENSE ./
 COPY client client
@@ -7,7 +10,7 @@ COPY node node
 RUN python3 -m venv /opt/tocsin \
  && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,sso,notify,otel,kubernetes]'
 
-FROM python:3.11-slim-bookworm
+FROM $BASE
 # Group 0 owns the data directory, so that the container can run with any user id.
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends curl tini \
