@@ -324,6 +324,13 @@ class Control:
         """Whether the attempt's log is copied to the worker's."""
         return False
 
+    @property
+    def is_draining(self) -> bool:
+        return False
+
+    def set_resumable(self, is_resumable: bool) -> None:
+        """While set, a drain with a timeout stops the attempt at once if another will follow."""
+
     def remaining(self) -> float:
         """Seconds until the attempt timeout."""
         return float("inf")

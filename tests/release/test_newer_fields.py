@@ -52,6 +52,7 @@ EXEMPT = {
         TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
         TriggerJobLaterRequest.default_args
     """,
+    "an older cluster counts every expired lease anyway": "Heartbeat.Stopping.interrupted",
     "without it, a sign-in gets only the roles of its ID token": "SignInRequest.access_token",
     "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",
     "a prune works on an older cluster, and its plan counts the runs that it erases": """

@@ -12,6 +12,7 @@ from tocsin import Job, RetryPolicy, RunState, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks
+from tocsin.errors import LeaseLost
 from tocsin.testing import Cluster
 from tocsin.types import Notify
 from tocsin.worker._stuck import StoppingAttempts
@@ -132,7 +133,7 @@ async def test_a_worker_exits_at_its_limit_of_stuck_slots(site, runs, limit, exi
 
 def test_an_attempt_is_not_stuck_while_a_new_leader_could_accept_its_result():
     stopping, key = StoppingAttempts(), ("a/job/run", 1)
-    stopping.asked(key, Mock(stack=str), "the lease was not renewed in time", 0)
+    stopping.asked(key, Mock(stack=str), LeaseLost("the lease was not renewed in time"), 0)
     stopping.lost(key, 0, unconfirmed_s=30)
     assert not stopping.find_stuck(600, is_connected=False)
     assert not stopping.find_stuck(639, is_connected=True)

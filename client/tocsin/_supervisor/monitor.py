@@ -15,7 +15,7 @@ from typing import Any
 
 from tocsin._platform import process as platform
 from tocsin._platform.clock import boottime
-from tocsin._supervisor.protocol import Command, Report, receive, send
+from tocsin._supervisor.protocol import STOP_SIGNALS, Command, Report, receive, send
 from tocsin._supervisor.tree import Tree
 
 OUTPUT_WAIT_S = 2.0  # for output pipes to close after the main process exits
@@ -107,6 +107,7 @@ class _Watch:
         self._adopts = adopts
         self._deadline, self._lead = lease
         self._kill_time = _NEVER  # set once a stop has begun
+        self._signal_time = -_NEVER
         self._tree = Tree(os.getpid())
         self._events = _poller([worker.fileno(), wakeup])
         self._has_children = True
@@ -133,6 +134,7 @@ class _Watch:
             _names(left) or self._unlisted(),
             _names([each for each in signalled if each.pid not in not_killed]),
             cut_short,
+            boottime() - self._signal_time <= self._command.grace,
         )
 
     def _is_working(self) -> bool:
@@ -183,7 +185,8 @@ class _Watch:
         timeout_ms = 1000 * max(0.0, min(until - boottime(), SLEEP_MAX_S))
         while ready := dict(self._events.poll(timeout_ms)):
             if self._wakeup in ready:
-                os.read(self._wakeup, 4096)
+                if set(os.read(self._wakeup, 4096)).intersection(STOP_SIGNALS):
+                    self._signal_time = boottime()
                 self._reap()
             if self._worker.fileno() not in ready:
                 return

@@ -13,10 +13,12 @@ To the worker:
 from __future__ import annotations
 
 import marshal
+import signal
 import socket
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)  # by which a platform stops a worker
 _HEADER_BYTES = 4
 _FILES_MAX = 8
 
@@ -48,6 +50,7 @@ class Report(NamedTuple):
     Attributes:
         returncode: the exit code, or minus the signal.
         cut_short: background work was stopped after the main process had exited.
+        signalled: the monitor got a stop signal, at most a grace period before the command ended.
     """
 
     returncode: int
@@ -56,6 +59,7 @@ class Report(NamedTuple):
     left_running: tuple[str, ...]
     killed: tuple[str, ...]
     cut_short: bool
+    signalled: bool
 
 
 def send(peer: socket.socket, message: tuple[Any, ...], files: Sequence[int] = ()) -> None:

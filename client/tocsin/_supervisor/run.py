@@ -6,6 +6,7 @@ import contextlib
 import os
 import select
 import signal
+import subprocess
 import tempfile
 import threading
 import time
@@ -16,14 +17,16 @@ from datetime import timedelta
 from tocsin._platform.clock import boottime
 from tocsin._supervisor import pool
 from tocsin._supervisor.monitor import KILL_WAIT_S, SLEEP_MAX_S, TICK_S
-from tocsin._supervisor.protocol import Command, Report, receive, send
+from tocsin._supervisor.protocol import STOP_SIGNALS, Command, Report, receive, send
 from tocsin._supervisor.tree import Tree
 from tocsin.context import Control
-from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
+from tocsin.errors import AttemptFailed, ControlFlow, Draining, LeaseLost
 from tocsin.types import ProcessExit
 
 READ_BYTES = 64 * 1024
 FINAL_READS = 17  # empties the largest pipe; a background process may write for ever
+DRAIN_WITHIN_S = 1.0  # a stop signal for all processes can reach the worker after the command
+DRAIN_GRACE_S = 7.0  # at most, because a worker exits 8 s after it has stopped its attempts
 
 Sink = Callable[[bytes], None]
 
@@ -136,6 +139,10 @@ class _Run:
                 raise _start_failed(self._command, message[1])
             else:
                 self._kill_orphans()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    # A monitor that is still starting does not catch signals.
+                    if -self._monitor.process.wait(KILL_WAIT_S) in STOP_SIGNALS:
+                        self._stop_if_draining()
                 raise AttemptFailed("the attempt's monitor process died", kind="supervisor-died")
 
     def _current_lease(self) -> tuple[float, float]:
@@ -177,7 +184,20 @@ class _Run:
             left_running=report.left_running,
             killed=report.killed,
         )
+        # Shells exit with 128 plus the signal. A program that catches it can exit with any code.
+        number = process.signal or process.exit_code - 128
+        is_handled = report.signalled and not 0 < number < signal.NSIG
+        if expired is None and (number in STOP_SIGNALS or is_handled):
+            self._stop_if_draining()
         return Ended(process, expired or (self._control.stopped() if report.cut_short else None))
+
+    def _stop_if_draining(self) -> None:
+        """Makes the attempt a drained one if the stop signal was sent to the worker too."""
+        control, end = self._control, boottime() + DRAIN_WITHIN_S
+        while control.stopped() is None and not control.is_draining and boottime() < end:
+            time.sleep(TICK_S)
+        if control.is_draining:
+            control.stop(Draining("the worker is shutting down, and the process got its signal"))
 
     def _kill_orphans(self) -> None:
         tree = Tree(self._monitor.process.pid)
@@ -188,7 +208,8 @@ class _Run:
 
     def stop(self, cause: ControlFlow) -> None:
         self._on_stop(cause)
-        self._send("stop", 0.0 if isinstance(cause, LeaseLost) else self._command.grace)
+        grace = 0.0 if isinstance(cause, LeaseLost) else self._command.grace
+        self._send("stop", min(grace, DRAIN_GRACE_S) if isinstance(cause, Draining) else grace)
 
     def _send(self, *message: object) -> None:
         with self._lock:

@@ -75,6 +75,12 @@ def serving_options(command: _F) -> _F:
             help="Format of this worker's log.  [default: $TOCSIN_LOG_FORMAT, or text]",
         ),
         option(
+            "--drain-timeout",
+            metavar="DURATION",
+            help="Stop the attempts that still run this long after SIGTERM.  "
+            "[default: $TOCSIN_DRAIN_TIMEOUT, or no limit]",
+        ),
+        option(
             "--health-port",
             metavar="[ADDRESS:]PORT",
             help="Answer /livez and /readyz on this port, of loopback unless an address is given.  "

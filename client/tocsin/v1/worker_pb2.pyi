@@ -714,6 +714,7 @@ class Assignments(_message.Message):
         PART_COUNT_FIELD_NUMBER: _builtins.int
         PART_INDEX_FIELD_NUMBER: _builtins.int
         HOST_FIELD_NUMBER: _builtins.int
+        RETRIED_AFTER_DRAIN_FIELD_NUMBER: _builtins.int
         handler: _builtins.str
         """The name of the code to run."""
         queue: _builtins.str
@@ -748,6 +749,8 @@ class Assignments(_message.Message):
         """For a child, its index, from 0."""
         host: _builtins.str
         """For a child of an `each_host` job, its host."""
+        retried_after_drain: _builtins.bool
+        """Whether another attempt follows if this one fails with the retryable kind `draining`."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -810,10 +813,11 @@ class Assignments(_message.Message):
             part_count: _builtins.int = ...,
             part_index: _builtins.int = ...,
             host: _builtins.str = ...,
+            retried_after_drain: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "lease", b"lease", "lease_duration", b"lease_duration", "nominal_time", b"nominal_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "params", b"params", "part_count", b"part_count", "part_index", b"part_index", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "params", b"params", "part_count", b"part_count", "part_index", b"part_index", "payload", b"payload", "queue", b"queue", "retried_after_drain", b"retried_after_drain", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -835,6 +839,7 @@ class Assignments(_message.Message):
         DISTINCT_ATTEMPT_TIMEOUT_FIELD_NUMBER: _builtins.int
         DISTINCT_DUE_TIME_FIELD_NUMBER: _builtins.int
         PART_INDEXES_FIELD_NUMBER: _builtins.int
+        RETRIED_AFTER_DRAIN_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def common(self) -> Global___Assignments.Item:
             """The shared fields: an item without a run name, payload or idempotency key."""
@@ -885,6 +890,10 @@ class Assignments(_message.Message):
         def part_indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
             """Replaces `part_index`. Sent for every group of children, even without `reads_columns`."""
 
+        @_builtins.property
+        def retried_after_drain(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bool]:
+            """Replaces `retried_after_drain`."""
+
         def __init__(
             self,
             *,
@@ -900,10 +909,11 @@ class Assignments(_message.Message):
             distinct_attempt_timeout: _abc.Iterable[_duration_pb2.Duration] | None = ...,
             distinct_due_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
             part_indexes: _abc.Iterable[_builtins.int] | None = ...,
+            retried_after_drain: _abc.Iterable[_builtins.bool] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["common", b"common"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_indexes", b"attempt_timeout_indexes", "common", b"common", "distinct_attempt_timeout", b"distinct_attempt_timeout", "distinct_due_time", b"distinct_due_time", "due_time_indexes", b"due_time_indexes", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "part_indexes", b"part_indexes", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_indexes", b"attempt_timeout_indexes", "common", b"common", "distinct_attempt_timeout", b"distinct_attempt_timeout", "distinct_due_time", b"distinct_due_time", "due_time_indexes", b"due_time_indexes", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "part_indexes", b"part_indexes", "payloads", b"payloads", "queues", b"queues", "retried_after_drain", b"retried_after_drain", "runs", b"runs"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1002,10 +1012,15 @@ class Heartbeat(_message.Message):
         LEASE_FIELD_NUMBER: _builtins.int
         MESSAGE_FIELD_NUMBER: _builtins.int
         STACK_FIELD_NUMBER: _builtins.int
+        INTERRUPTED_FIELD_NUMBER: _builtins.int
         message: _builtins.str
         """Why it must stop. The first 1,024 bytes are kept."""
         stack: _builtins.str
         """Where the handler is, without its variables. The last 8,192 bytes are kept."""
+        interrupted: _builtins.bool
+        """A drain or a lost lease has stopped it, and not a timeout or cancellation. Only then does the
+        expiry of a draining worker's lease have the kind `draining`, instead of `stuck`.
+        """
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -1016,10 +1031,11 @@ class Heartbeat(_message.Message):
             lease: Global___Lease | None = ...,
             message: _builtins.str = ...,
             stack: _builtins.str = ...,
+            interrupted: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "message", b"message", "stack", b"stack"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["interrupted", b"interrupted", "lease", b"lease", "message", b"message", "stack", b"stack"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1478,7 +1494,8 @@ Global___Cancel: _TypeAlias = Cancel  # noqa: Y015
 @_typing.final
 class Drain(_message.Message):
     """From the worker, asks for no more assignments. From the server, asks the worker to finish its
-    attempts and exit. The worker answers each Drain from the server with its own.
+    attempts and exit. The worker answers each Drain from the server with its own. If one of its
+    leases expires after that, the attempt gets the error kind `draining`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

@@ -88,6 +88,10 @@ class Assignment:
         value = self.known[name] = FIELDS[name](self.item)
         return value
 
+    def is_retried_after_drain(self, index: int) -> bool:
+        column = self._group.retried_after_drain
+        return column[index] if column else self.item.retried_after_drain
+
     def idempotency_key(self, run: str, index: int) -> str:
         uids = self._group.job_uids
         return f"{run}#{uids[index]}" if uids else self.item.idempotency_key

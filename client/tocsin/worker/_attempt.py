@@ -32,6 +32,7 @@ from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
 from tocsin.worker import _logging, _output, _printing, _process, _returned
 from tocsin.worker._assigned import FIELDS, Assigned
+from tocsin.worker._drain import DRAINING, LEASE_LOST, Drain
 from tocsin.worker._executor import LoopQueue
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
@@ -59,9 +60,7 @@ HANDLER_MISSING = "handler-missing"
 PAYLOAD_INVALID = "payload-invalid"
 ARGUMENTS_INVALID = "arguments-invalid"
 RESULT_INVALID = "result-invalid"
-LEASE_LOST = "lease-lost"
 TIMED_OUT = "timed-out"
-DRAINING = "draining"
 NO_THREAD = "no-thread"
 UNREPORTABLE = _process.UNREPORTABLE
 
@@ -179,6 +178,7 @@ class WorkerServices:
         save: passes a checkpoint to the session. The future is done when the leader has stored it.
         ends: the queue that carries the reports of ended attempts to the session's event loop.
         loop: the event loop that runs the async handlers.
+        resumable: the attempts that `hand_back` stops. `is_leaving` is set once it was called.
         ended: reports of async attempts that have not been added to `ends` yet.
     """
 
@@ -192,6 +192,9 @@ class WorkerServices:
     capture_logging: bool = False
     loop: asyncio.AbstractEventLoop | None = None
     capture_printing: bool | None = None
+    drain: Drain = field(default_factory=Drain)
+    resumable: set[Attempt] = field(default_factory=set)
+    is_leaving: threading.Event = field(default_factory=threading.Event)
     ended: list[Ended] = field(default_factory=list)
     loop_thread_id: int = field(default_factory=threading.get_ident)
     traced: bool = field(default_factory=spans.enabled)
@@ -201,6 +204,11 @@ class WorkerServices:
         if self.ended:
             self.ends.put(self.ended.copy())
             self.ended.clear()
+
+    def hand_back(self) -> None:
+        self.is_leaving.set()
+        for attempt in self.resumable.copy():
+            attempt.stop(Draining("the worker is shutting down; the next attempt resumes the work"))
 
 
 class Attempt(Control):
@@ -287,6 +295,18 @@ class Attempt(Control):
     @property
     def echoes(self) -> bool:
         return self.uploader is not None and self.uploader.echoes
+
+    @property
+    def is_draining(self) -> bool:
+        return self._services.drain.reason is not None
+
+    def set_resumable(self, is_resumable: bool) -> None:
+        if not is_resumable:
+            self._services.resumable.discard(self)
+        elif self._assignment.is_retried_after_drain(self._index):
+            self._services.resumable.add(self)
+            if self._services.is_leaving.is_set():
+                self._services.hand_back()
 
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         if self.uploader is not None:

@@ -8,6 +8,9 @@ ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgeme
 # Seconds that a draining worker, once its attempts have ended, waits for a silent leader to
 # acknowledge the last reports.
 REPORT_WITHIN = 20.0
+# Kinds of error. During a drain, the first replaces the second.
+DRAINING = "draining"
+LEASE_LOST = "lease-lost"
 
 
 class Drain:

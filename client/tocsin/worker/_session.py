@@ -25,7 +25,7 @@ from tocsin.worker._assigned import Assigned
 from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, RESTING_TICK, TICK, Connection
 from tocsin.worker._credit import Credit, room
-from tocsin.worker._drain import Drain
+from tocsin.worker._drain import DRAINING, LEASE_LOST, Drain
 from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._identity import Identity
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
@@ -166,7 +166,7 @@ class Session:
         """Frees the slots of attempts that have ended, and queues their reports."""
         running, unacknowledged = self._running, self._unacknowledged
         reported: list[Ended] = []
-        is_usual = not (
+        is_usual = self.draining.reason is None and not (
             self._checkpoints.pending or self._void or self._lost or self.stopping.attempts
         )
         for end in ends:
@@ -188,6 +188,9 @@ class Session:
         """Cleans up after an attempt, and returns whether to send its report."""
         if key in self.stopping.stuck:
             self._heartbeat_at_once()
+        is_drained = self.draining.reason is not None and not self.stopping.is_overrun(key)
+        if is_drained and not isinstance(report, bytes) and report.error.kind == LEASE_LOST:
+            report.error.kind = DRAINING
         self.stopping.ended(key)
         if key in self._checkpoints.pending:
             self._checkpoints.finish(key, LeaseLost("the attempt has ended"))
@@ -519,12 +522,15 @@ class Session:
 
     def _next_frame(self) -> worker_pb2.SessionRequest | None:
         now = self._clock()
-        if self.draining.reason is not None and not self.draining.is_sent:
+        is_draining = self.draining.reason is not None
+        if is_draining and not self.draining.is_sent:
+            if self.stopping.attempts:
+                self._heartbeats.hurry()
             return worker_pb2.SessionRequest(drain=self.draining.next_frame(now))
         if now >= self._heartbeats.due():
             heartbeat = self._heartbeats.next_frame(self._running, now)
             if heartbeat is not None:
-                self.stopping.describe(heartbeat, now)
+                self.stopping.describe(heartbeat, now, is_draining=is_draining)
                 heartbeat.stuck = self._worker.stuck_count()
                 self._connection.sent_heartbeat()
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
@@ -679,9 +685,10 @@ class Session:
 
     def _stop(self, key: Key, cause: ControlFlow) -> None:
         attempt = self._running[key]
-        why = "the run was cancelled" if isinstance(cause, Cancelled) else str(cause)
-        self.stopping.asked(key, attempt, why, self._clock())
+        self.stopping.asked(key, attempt, cause, self._clock())
         attempt.stop(cause)
+        if self.draining.reason is not None and self.stopping.is_overrun(key):
+            self._heartbeat_at_once()
 
     def find_stuck(self) -> None:
         if self.stopping.find_stuck(self._clock(), is_connected=self.is_connected):

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any
 
 from tocsin.errors import ConfigError
+from tocsin.schedule import duration
 from tocsin.worker import _health
+
+DRAIN_TIMEOUT_MAX = timedelta(days=30)
 
 
 def _log_format(value: object) -> object:
@@ -22,9 +27,17 @@ def _switch(value: object) -> bool:
     return word in ("1", "true")
 
 
+def _drain_timeout(value: timedelta | str) -> float:
+    with contextlib.suppress(ValueError, OverflowError, TypeError):
+        if timedelta() <= (timeout := duration(value)) <= DRAIN_TIMEOUT_MAX:
+            return timeout.total_seconds()
+    raise ValueError("expected a duration with a unit, such as 25s, from 0s to 30d")
+
+
 # By the name of `Worker`'s argument, the function that parses its value or raises ValueError.
 PARSERS: Mapping[str, Callable[[Any], Any]] = {
     "health_port": _health.address,
+    "drain_timeout": _drain_timeout,
     "log_format": _log_format,
     "echo_output": _switch,
 }

@@ -13,6 +13,7 @@ import math
 from dataclasses import dataclass
 from typing import Protocol
 
+from tocsin.errors import Cancelled, ControlFlow, TimedOut
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key
 from tocsin.worker._text import loggable
@@ -38,6 +39,7 @@ class _Stopping:
     cause: str
     since: float
     describe_time: float
+    interrupted: bool  # by a drain or a lost lease, and not by a timeout or cancellation
     stuck_time: float = math.inf
     # If the lease has expired only by this worker's clock, its duration. A new leader would allow
     # it that long again, and could still accept the attempt's result.
@@ -54,9 +56,15 @@ class StoppingAttempts:
         self.attempts: dict[Key, _Stopping] = {}
         self.stuck: set[Key] = set()
 
-    def asked(self, key: Key, attempt: Stoppable, cause: str, now: float) -> None:
+    def asked(self, key: Key, attempt: Stoppable, cause: ControlFlow, now: float) -> None:
         if key not in self.attempts:
-            self.attempts[key] = _Stopping(attempt, cause, now, now + DESCRIBE_AFTER)
+            why = "the run was cancelled" if isinstance(cause, Cancelled) else str(cause)
+            interrupted = not isinstance(cause, Cancelled | TimedOut)
+            self.attempts[key] = _Stopping(attempt, why, now, now + DESCRIBE_AFTER, interrupted)
+
+    def is_overrun(self, key: Key) -> bool:
+        """Whether a timeout or cancellation was the first cause to stop an attempt."""
+        return key in self.attempts and not self.attempts[key].interrupted
 
     def lost(self, key: Key, now: float, *, unconfirmed_s: float = 0.0) -> None:
         """Records the end of a stopping attempt's lease."""
@@ -76,13 +84,22 @@ class StoppingAttempts:
         for each in self.attempts.values():
             each.describe_time = each.since + DESCRIBE_AFTER
 
-    def describe(self, heartbeat: worker_pb2.Heartbeat, now: float) -> None:
-        due = [pair for pair in self.attempts.items() if now >= pair[1].describe_time]
+    def describe(self, heartbeat: worker_pb2.Heartbeat, now: float, *, is_draining: bool) -> None:
+        """A draining worker may soon be killed, so it reports a timeout without the usual delay."""
+        early = now + DESCRIBE_AFTER if is_draining else now
+        due = [
+            (key, each)
+            for key, each in self.attempts.items()
+            if (now if each.interrupted else early) >= each.describe_time
+        ]
         for (run, token), each in due[:STACKS_MAX]:
             each.describe_time = math.inf
             lease = worker_pb2.Lease(run=run, fencing_token=token)
             heartbeat.stopping.add(
-                lease=lease, message=each.message(now), stack=each.attempt.stack()
+                lease=lease,
+                message=each.message(now),
+                stack=each.attempt.stack(),
+                interrupted=each.interrupted,
             )
 
     def find_stuck(self, now: float, *, is_connected: bool) -> bool:

@@ -58,11 +58,11 @@ from tocsin.worker._attempt import (
 from tocsin.worker._executor import LoopQueue, Runner
 from tocsin.worker._garbage import Collector
 from tocsin.worker._hooks import Hooks, check_hook
+from tocsin.worker._identity import Identity
 from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import Ended
 from tocsin.worker._secrets import Secrets
-from tocsin.worker._session import Identity
 from tocsin.worker._shards import ShardSessions
 from tocsin.worker._threads import ThreadRunner
 
@@ -123,6 +123,8 @@ class Worker(Application):
             Default: `TOCSIN_LOG_FORMAT`, or else `text`.
         echo_output: Also log each line of the run logs, with its run's name, to the logger
             `tocsin.output`. Default: `TOCSIN_ECHO_OUTPUT`, or else False.
+        drain_timeout: Stop the attempts that still run this long after SIGTERM, SIGINT or `drain`,
+            such as `"25s"`. At most 30 days. Default: `TOCSIN_DRAIN_TIMEOUT`, or else no limit.
 
     Raises:
         ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
@@ -161,6 +163,7 @@ class Worker(Application):
         health_port: int | str | None = None,
         log_format: Literal["text", "json"] | None = None,
         echo_output: bool | None = None,
+        drain_timeout: timedelta | str | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -168,7 +171,9 @@ class Worker(Application):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         Lifetime(max_runs, max_memory, max_stuck)  # built only to validate the limits
         self.health_port, self.log_format, self.echo_output = health_port, log_format, echo_output
-        for name in ("health_port", "log_format", "echo_output"):
+        self.drain_timeout = drain_timeout
+        self._drain_timeout: float | None = None  # the seconds in effect, once the worker runs
+        for name in _settings.PARSERS:
             _settings.parsed(name, getattr(self, name))
         self.max_stuck = max_stuck
         self.max_runs = max_runs
@@ -372,10 +377,10 @@ class Worker(Application):
     def run(self) -> None:
         """Runs the worker until it is drained by SIGTERM, SIGINT or a drain request.
 
-        After the first signal, it takes no more runs and waits for its attempts. A second signal
-        stops them, and a third kills the process. Signals are handled only on the main thread.
-        There, if stuck handlers keep this call from returning or Python from exiting after a drain,
-        the process is ended.
+        After the first signal, it takes no more runs and waits for its attempts, up to
+        `drain_timeout`. A second signal stops them, and a third kills the process. Signals are
+        handled only on the main thread. There, if stuck handlers keep this call from returning or
+        Python from exiting after a drain, the process is ended.
 
         Log records of level INFO and above are printed to stderr if the program has no log handler
         for them. This method also has garbage collected after attempts end, and less often while
@@ -467,8 +472,13 @@ class Worker(Application):
 
     def drain(self, reason: str = "drained") -> None:
         """Stops taking runs. `run` or `serve` returns once attempts are reported. Thread-safe."""
-        if self._session is not None:
-            self._session.drain(reason)
+        if (session := self._session) is None:
+            return
+        if self._drain_timeout is None:
+            session.drain(reason)
+        else:
+            session.drain(reason, self._environment.clock() + self._drain_timeout)
+            session.soon(lambda: self._services and self._services.hand_back())
 
     def abort(self) -> None:
         """Stops running attempts with `Draining`, then drains the worker. Thread-safe."""
@@ -508,6 +518,7 @@ class Worker(Application):
         secrets, new_context = self._secrets(), _variables.snapshot()
         limits = self.max_runs, self.max_memory, self.max_stuck
         lifetime = Lifetime(*limits) if any(each is not None for each in limits) else None
+        self._drain_timeout = _settings.effective("drain_timeout", self.drain_timeout)
         self._loop = asyncio.get_running_loop()
         self._environment = environment or Environment(clock=self._clock)
         clock = self._environment.clock
@@ -533,6 +544,7 @@ class Worker(Application):
             self.capture_logging,
             self._loop,
             self.capture_printing,
+            session.home.draining,
         )
         self._threads = ThreadRunner(ends.send, new_context)
         runner = Runner(self._services.flush, new_context)
@@ -590,7 +602,8 @@ class Worker(Application):
             asyncio.run(_quietly(session))
         except BaseException as caught:
             error = caught
-        if (returned := self._returned) is not None and session.stuck_count():
+        is_stuck = session.stuck_count() or (self._drain_timeout is not None and session.running())
+        if (returned := self._returned) is not None and is_stuck:
             with contextlib.suppress(RuntimeError):  # no thread can be started
                 _exit.ensure_exit(returned, within=FLUSH_S, code=int(error is not None))
 

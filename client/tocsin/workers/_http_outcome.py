@@ -120,6 +120,7 @@ class _Operation:
         self._seen: Request | None = None  # a poll of the URL to which a 303 led
         self._request = request
         self._saved = self._checkpoint = sender.context.checkpoint
+        self._is_resumable = False  # whether `_checkpoint` names the current status URL
         self._noted = ""
         self._last: Exchange | None = None  # the newest poll that showed unfinished work
 
@@ -134,6 +135,7 @@ class _Operation:
 
     def _resume_or_start(self) -> Exchange:
         if poll := self._resumed():
+            self._is_resumable = True
             return self._poll(poll)
         request, response = self._sender.follow(self._send_first, self._request, self._is_final)
         if response.status != 202:  # The work may be done already.
@@ -293,7 +295,8 @@ class _Operation:
         is_named = self._is_named(poll.url)
         literal = " ".join(parts[::2]) if is_named else poll.url
         literal += f" {urllib.parse.unquote(literal)}"
-        if self._sender.mask(literal) != literal:
+        self._is_resumable = self._sender.mask(literal) == literal
+        if not self._is_resumable:
             advice = "" if is_named else " unless its origin is in trusted_origins"
             self._note(f"the status URL has a secret, so a retry cannot resume polling{advice}")
             return
@@ -324,7 +327,11 @@ class _Operation:
 
     def _wait(self, asked: timedelta | None) -> None:
         asked_s = min(asked.total_seconds(), POLL_INTERVAL_S_MAX) if asked else 0.0
-        _sleep(self._context, max(self._payload.poll_interval_s or POLL_INTERVAL_S, asked_s))
+        self._context.control.set_resumable(self._is_resumable and self._saved == self._checkpoint)
+        try:
+            _sleep(self._context, max(self._payload.poll_interval_s or POLL_INTERVAL_S, asked_s))
+        finally:
+            self._context.control.set_resumable(False)
 
 
 def _identifier(response: Response, path: str) -> str:

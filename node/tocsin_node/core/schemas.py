@@ -190,3 +190,5 @@ HANDLED_AFTER_RUNS = 9
 EARLIER_RUNS = 9
 # Every deletion of a job erased its archived runs, and only a removed policy erased definitions.
 KEEPS_ARCHIVED_RUNS = 9
+# A lease that expired while its worker drained was no drain, and always used an attempt.
+EXPIRY_IS_DRAIN = 9

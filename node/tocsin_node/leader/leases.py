@@ -19,17 +19,21 @@ and core/rules/lease.py decides what that means for the run.
 - A renewal grants the full duration or is refused, because the worker relies on that duration.
 - Renewals stop a grace period after a cancel request or the attempt timeout, so a worker that
   cannot stop its handler does not block its job forever.
+- The expiry of a draining worker's lease counts as a drain. Such leases are marked in the log,
+  because a killed worker cannot report its drain to the next leader.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tocsin_node.clock import ClusterClock
+from tocsin_node.core import schemas
 from tocsin_node.core.command import Complete, Expire, LeaseUsed, Release
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Rejected, Result
@@ -75,6 +79,8 @@ class _Live:
     check_ms: int  # when the lease is next checked; its other `_Agenda` entries are ignored
     confirmed: bool
     used_ms: int  # the time since the last renewal that was last proposed to the Raft log
+    draining: bool  # the value of `Lease.draining`, which may not be logged yet
+    is_overrun: bool = False  # the worker has stopped the attempt for a timeout or cancellation
     cancel_seen: bool = False
     ending: bool = False  # the lease's end may have been proposed, so renewals are refused
     stopping: tuple[str, bytes] = ("", b"")  # see `note_stopping`
@@ -172,6 +178,7 @@ class Leases(LeaderLoop):
         self._agenda = _Agenda()
         # Leases that were renewed after the Raft log had recorded them as partly elapsed, as
         # fencing tokens by run name. Each renewal must be logged before the worker gets its reply.
+        # A change of `_Live.draining` is logged in the same way.
         self._renewed: dict[str, int] = {}
         self._renewals: asyncio.Future[None] | None = None  # the proposal of renewals in flight
         self._round: asyncio.Future[None] | None = None  # the leadership check in flight
@@ -317,11 +324,38 @@ class Leases(LeaderLoop):
         )
 
     def note_stopping(
-        self, run: str, token: int, instance_id: str, message: str, details: bytes
+        self, run: str, token: int, instance_id: str, error: tuple[str, bytes], *, is_overrun: bool
     ) -> None:
         """Keeps the error that an attempt gets if its lease expires before its handler stops."""
         if self.holds(run, token, instance_id):
-            self._live[run].stopping = message, details
+            live = self._live[run]
+            live.stopping, live.is_overrun = error, is_overrun
+            self._mark(run, live, draining=live.draining)
+
+    def note_drain(self, held: Mapping[str, int], instance_id: str) -> None:
+        """Logs in the background that the worker process with these leases drains."""
+
+        def mark(run: str) -> None:
+            if self.holds(run, held[run], instance_id):
+                self._mark(run, self._live[run], draining=True)
+
+        async def mark_all() -> None:
+            await TimeSlice(self._replica.clock).run(map(mark, held))
+            with contextlib.suppress(RaftError):  # the next `confirm` or `LeaseUsed` logs it
+                await self._log_renewals()
+
+        if held and self._loop is not None:
+            self._tasks.spawn(mark_all(), "recording a drain")
+
+    def _mark(self, run: str, live: _Live, *, draining: bool) -> None:
+        draining &= not live.is_overrun and self._replica.state.schema >= schemas.EXPIRY_IS_DRAIN
+        if draining != live.draining:
+            live.draining = draining
+            self._renewed[run] = live.token
+
+    def _used(self, run: str, token: int, used_ms: int) -> LeaseUsed:
+        live = self._live.get(run)
+        return LeaseUsed(run, token, used_ms, live is not None and live.draining)
 
     async def confirm(self) -> None:
         """Waits until a majority confirms, in a round begun after this call, that this node leads.
@@ -386,7 +420,7 @@ class Leases(LeaderLoop):
             # Ignore rejections. A rejected renewal means that the lease has ended, which the caller
             # of `confirm` finds out when it calls `holds`.
             await self._replica.execute_many(
-                [LeaseUsed(run, token, 0) for run, token in batch.items()], reserved=True
+                [self._used(run, token, 0) for run, token in batch.items()], reserved=True
             )
         except RaftError:
             self._renewed = {**batch, **self._renewed}
@@ -525,7 +559,7 @@ class Leases(LeaderLoop):
         if not live.confirmed or not live.used_ms < used_ms < live.duration_ms:
             return None
         live.used_ms = used_ms
-        return LeaseUsed(name, live.token, used_ms)
+        return self._used(name, live.token, used_ms)
 
     def _sleep_ms(self) -> int | None:
         next_ms = self._agenda.next_ms()
@@ -595,6 +629,7 @@ class Leases(LeaderLoop):
             check_ms=until_ms,
             confirmed=confirm_until_ms is None,
             used_ms=lease.used_ms,
+            draining=lease.draining,
         )
         if run.cancel_requested:
             self._note_cancel(live)

@@ -183,6 +183,7 @@ class LeaseUsed(Command, frozen=True, tag=22):
     run: str
     token: int
     used_ms: int
+    draining: Annotated[bool, Since(9)] = False  # replaces `Lease.draining`
 
 
 class SaveCheckpoint(Command, frozen=True, tag=21):

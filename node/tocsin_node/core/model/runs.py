@@ -70,6 +70,7 @@ class Lease(Record, frozen=True):
     # How long the lease has gone without a heartbeat, as last logged. A new leader lets it expire
     # after the rest of `duration_ms`.
     used_ms: int = 0
+    draining: Annotated[bool, Since(9)] = False  # if it expires, that counts as a drain
 
 
 class Attempt(Record, frozen=True):

@@ -234,8 +234,11 @@ def expire(state: State, command: Expire) -> Result:
         return checks.no_run(command.run)
     if run.lease is None or run.lease.token != command.token:
         return checks.fenced(run)
-    kind = STUCK if command.stuck_message else ""
-    return Applied(end_lease(state, run, command.stuck_message, kind=kind, details=command.details))
+    why = command.stuck_message
+    kind = STUCK if why else ""
+    if run.lease.draining and not run.cancel_requested:
+        kind, why = leases.DRAINING, why or "the worker was lost while it drained"
+    return Applied(end_lease(state, run, why, kind=kind, details=command.details))
 
 
 def end_lease(
@@ -313,7 +316,8 @@ def lease_used(state: State, command: LeaseUsed) -> Result:
     if run.lease is None or run.lease.token != command.token:
         return checks.fenced(run)
     used_ms = min(max(command.used_ms, 0), run.lease.duration_ms)
-    run = changed(run, lease=replace(run.lease, used_ms=used_ms), revision=state.index)
+    lease = replace(run.lease, used_ms=used_ms, draining=command.draining)
+    run = changed(run, lease=lease, revision=state.index)
     put_run(state, run)
     return Applied(run)
 

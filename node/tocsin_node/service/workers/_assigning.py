@@ -11,6 +11,7 @@ from tocsin.params import encoded
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import JobSpec, Origin, RunProgress
+from tocsin_node.core.rules.lease import DRAINING
 from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
@@ -24,7 +25,10 @@ _TIMES = {
 }
 # Reads the job fields that may differ between the runs of one group of assignments. The group then
 # has a list with a value per run (a "column"), which not all workers support.
-_column_values = attrgetter("handler", "queue", "retry.max_attempts", "attempt_timeout_ms")
+_column_values = attrgetter(
+    *("handler", "queue", "retry.max_attempts", "attempt_timeout_ms"),
+    *("uncounted_drains", "retry.non_retryable_errors"),
+)
 
 
 def put_assignments(
@@ -73,6 +77,7 @@ def put_assignments(
                 "handlers": [spec.handler for spec in specs],
                 "queues": [spec.queue for spec in specs],
                 "max_attempts": [spec.retry.max_attempts + drains for spec in specs],
+                "retried_after_drain": _retried_after_drain(specs, first.stage),
                 "attempt_timeout_indexes": [spec.attempt_timeout_ms for spec in specs],
                 "due_time_indexes": [run.origin.due_time_ms for run in members],
             }
@@ -80,6 +85,16 @@ def put_assignments(
                 if values.count(values[0]) < len(values):
                     _put_column(wire, name, values)
     return size_bytes
+
+
+def _retried_after_drain(specs: Sequence[JobSpec], stage: RunProgress) -> list[bool]:
+    """What `lease.after_failure` would decide for each job, if a drain stopped this attempt."""
+    drains, counted = stage.drain_count, stage.attempt_count - stage.drain_count
+    return [
+        (counted < spec.retry.max_attempts or drains < spec.uncounted_drains)
+        and DRAINING not in spec.retry.non_retryable_errors
+        for spec in specs
+    ]
 
 
 def _dashboard_url(replica: Replica) -> str:
@@ -161,6 +176,7 @@ def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Ass
         queue=spec.queue,
         content_type=spec.content_type,
         max_attempts=spec.retry.max_attempts + stage.drain_count,
+        retried_after_drain=_retried_after_drain([spec], stage)[0],
         covers_count=origin.covers_count,
         checkpoint=stage.checkpoint,
         upstream_run=origin.upstream,

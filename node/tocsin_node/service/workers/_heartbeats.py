@@ -77,12 +77,10 @@ class Heartbeats:
             stack = each.stack.encode()[-STACK_BYTES_MAX:].decode(errors="ignore")
             # Like any traceback, it ends with the error, because clients print only one of the two.
             traceback = stack and f"{stack.rstrip()}\nstuck: {message}\n"
+            details = run_pb2.AttemptDetails(traceback=traceback).SerializeToString()
+            error, lease = (message or "the handler did not stop", details), each.lease
             self._leases.note_stopping(
-                each.lease.run,
-                each.lease.fencing_token,
-                instance_id,
-                message or "the handler did not stop",
-                run_pb2.AttemptDetails(traceback=traceback).SerializeToString(),
+                lease.run, lease.fencing_token, instance_id, error, is_overrun=not each.interrupted
             )
         self._waiting.append(
             _Unanswered(sender, instance_id, heartbeat.seq, leases, named, renewed)

@@ -556,6 +556,8 @@ class SessionStream:
             self._checkpoints.take(frame.checkpoints)
         elif kind == "drain":
             self._service.dispatcher.sessions.drain(session, reported_deadline_ms(frame.drain))
+            held = self._service.dispatcher.holders.held_by(session.instance_id)
+            self._service.leases.note_drain(held, session.instance_id)
         else:
             allowed = "credit, heartbeat, completions, checkpoints or drain after hello"
             raise refuse_field("msg", kind, allowed)
