@@ -14,14 +14,18 @@ class Dialler:
     def __init__(self):
         self.now = 0.0
         self.pool = mock.Mock(spec=Pool, nodes={"n1": "a:1"}, leader="n1")
-        self.stream = self.pool.session.return_value = mock.Mock(write=mock.AsyncMock())
+        self.stream = mock.Mock(write=mock.AsyncMock())
         self.connection = Connection(self.pool, lambda: self.now, HOME, lambda: True)
+
+    async def dial(self):
+        with mock.patch("tocsin.worker._connection.open_session", return_value=self.stream):
+            return await self.connection.dial(worker_pb2.Hello())
 
     async def fail(self, after_s, **details):
         """Returns the longest pause that can follow a failed dial."""
         failure = Failure("n1", "a:1", "UNAVAILABLE", **details)
         self.stream.read = mock.AsyncMock(side_effect=StreamBroken(failure))
-        assert await self.connection.dial(worker_pb2.Hello()) == failure
+        assert await self.dial() == failure
         self.now += after_s
         with mock.patch("random.uniform", max):
             pause = self.connection.failed(failure)
@@ -31,7 +35,7 @@ class Dialler:
     async def succeed(self):
         welcome = worker_pb2.SessionResponse(welcome={"node_id": "n1"})
         self.stream.read = mock.AsyncMock(return_value=welcome)
-        await self.connection.dial(worker_pb2.Hello())
+        await self.dial()
 
 
 async def test_it_waits_longer_and_longer_without_connections_until_its_first_session():
