@@ -19,7 +19,7 @@ from tocsin_node.verify.scratch import Scratch
 
 TIMEOUT_S = 60.0
 
-_BACKGROUND = re.compile(r"^tocsin (node|worker (shell|http|notify))\b| &$")
+_BACKGROUND = re.compile(r"^tocsin (node|worker (all|shell|http|notify))\b| &$")
 _NEEDS_SHELL = re.compile(r"^(?!tocsin )|\$[A-Z]| [|<>] ")
 
 

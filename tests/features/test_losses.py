@@ -112,7 +112,7 @@ HARMLESS = {
     "job": """audit create diff edit explain export get graph grid history list occurrences pause
         preview repair update validate""",
     "run": "export get list output reschedule retry wait watch",
-    "worker": "celery drain http kubernetes list notify shell",
+    "worker": "all celery drain http kubernetes list notify shell",
     "calendar": "apply get list preview",
     "notification": "create get list test",
     "queue": "demand get list pause resume set",

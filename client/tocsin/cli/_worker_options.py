@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _GIVEN = "tocsin.serving_options"  # the key of their values in `Context.meta`
+MEMBERS = "tocsin.members"  # the key of the list in which `tocsin worker all` collects its workers
 
 secrets_dir_option = click.option(
     "--secrets-dir",
@@ -103,8 +104,12 @@ def _keep(context: click.Context, option: click.Parameter, value: Any) -> None:
 
 
 def run_worker(worker: Worker) -> None:
-    """Runs a worker, with the `serving_options` of the current command."""
-    for name, value in click.get_current_context().meta.get(_GIVEN, {}).items():
+    """Runs a worker, with the `serving_options` of the current command, or adds it to a group."""
+    meta = click.get_current_context().meta
+    if MEMBERS in meta:
+        meta[MEMBERS].append(worker)
+        return
+    for name, value in meta.get(_GIVEN, {}).items():
         setattr(worker, name, value)
     worker.run()
 

@@ -33,6 +33,7 @@ from tocsin.cli._worker_options import (
     start_logging,
     worker_options,
 )
+from tocsin.cli.worker_all import add_kinds, all_
 from tocsin.cli.worker_celery import celery
 from tocsin.cli.worker_http import http_, notify
 from tocsin.cli.worker_kubernetes import kubernetes
@@ -61,6 +62,7 @@ def worker() -> None:
     \b
     Examples:
       tocsin worker run jobs:worker
+      tocsin worker all
       tocsin worker shell
       tocsin worker http
       tocsin worker kubernetes --in-cluster --kube-namespace tocsin-jobs
@@ -117,6 +119,8 @@ def shell(settings: Settings, /, max_stuck: int | None, **options: Any) -> None:
     run_worker(runner)
 
 
+add_kinds(shell, http_, notify)
+worker.add_command(all_)
 worker.add_command(celery)
 worker.add_command(http_)
 worker.add_command(kubernetes)

@@ -115,9 +115,9 @@ class _Probes:
         return ""
 
     def _why_unready(self) -> str:
-        for sessions, _ in self._watched():
-            if sessions is not None and sessions._drain_reason is not None:
-                return "draining"
-            if sessions is None or not any(each.is_connected for each in sessions._all()):
-                return "not connected"
+        workers = [sessions for sessions, _ in self._watched()]
+        if any(each and each.is_draining for each in workers):
+            return "draining"
+        if not all(each and each.is_connected for each in workers):
+            return "not connected"
         return self._why_dead()

@@ -92,6 +92,14 @@ class ShardSessions:
         """The number of handshakes that leaders have accepted, summed over the sessions."""
         return sum(session.welcomes for session in self._all())
 
+    @property
+    def is_connected(self) -> bool:
+        return any(session.is_connected for session in self._all())
+
+    @property
+    def is_draining(self) -> bool:
+        return self._drain_reason is not None
+
     def running(self) -> list[str]:
         """Returns the names of the runs whose handlers are executing, or are about to start."""
         return [run for session in self._all() for run in session.running()]
@@ -180,7 +188,7 @@ class ShardSessions:
         return sum(session.running_count for session in self._sessions.values())
 
     def stuck_count(self) -> int:
-        return sum(len(session.stopping.stuck) for session in self._sessions.values())
+        return sum(len(session.stopping.stuck) for session in self._all())
 
     def is_drained(self) -> bool:
         """Whether all sessions are drained.

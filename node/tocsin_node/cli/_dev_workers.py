@@ -17,7 +17,7 @@ class Workers:
     """Starts the workers, and adds each process to `children`, whose owner stops them.
 
     Args:
-        commands: By kind, the arguments of `tocsin worker`. The built-in kinds also get `--queue`.
+        commands: By kind, the arguments of `tocsin worker`. Built-in workers also get the queues.
         host: The arguments that make the workers one host, for `each_host` jobs.
     """
 
@@ -60,8 +60,9 @@ class Workers:
             self._start(kind)
 
     def _start(self, kind: str) -> None:
-        queues = [] if kind == PYTHON else [f"--queue={queue}" for queue in self.queues]
-        host = self._host if kind != "notify" and len(self.queues) <= HOST_QUEUES_MAX else []
+        flags = () if kind == PYTHON else ("--queue", "--notify-queue")
+        queues = [f"{flag}={queue}" for flag in flags for queue in self.queues]
+        host = self._host if len(self.queues) <= HOST_QUEUES_MAX else []
         arguments = ["worker", *self._commands[kind], *queues, *host]
         child = Child(f"{kind} worker", *arguments, verbose=self._verbose or kind == PYTHON)
         self._children.append(child)

@@ -133,7 +133,10 @@ def dev(
         while not children[0].ready.wait(POLL_S):
             _check(children)
         secrets = [f"--secrets-dir={secrets_dir.absolute()}"] if secrets_dir else []
-        commands = _built_in(secrets, destinations_dir, networks)
+        built_in = ["all", "--for-dev", "--allow-commands", f"--credentials={CREDENTIALS}"]
+        built_in += [f"--allow-network={network}" for network in (*LOOPBACK, *networks)]
+        built_in += [f"--destinations-dir={destinations_dir}"] if destinations_dir else []
+        commands = {"built-in": [*built_in, *secrets]}
         if reference is not None:
             commands[PYTHON] = [*_application(reference, reload=reload is not False), *secrets]
         as_host = [f"--host={host or HOST}", *(f"--label={k}={v}" for k, v in labels.items())]
@@ -217,19 +220,6 @@ def _check(children: Sequence[Child]) -> None:
     for child in children:
         if failure := child.failure():
             raise click.ClickException(failure)
-
-
-def _built_in(
-    secrets: Sequence[str], destinations_dir: Path | None, networks: Sequence[str]
-) -> dict[str, list[str]]:
-    common = [f"--credentials={CREDENTIALS}", *secrets]
-    sending = [*common, *(f"--allow-network={network}" for network in (*LOOPBACK, *networks))]
-    destinations = [f"--destinations-dir={destinations_dir}"] if destinations_dir else []
-    return {
-        "shell": ["shell", *common],
-        "http": ["http", *sending],
-        "notify": ["notify", *sending, "--allow-commands", *destinations],
-    }
 
 
 def _application(reference: str, *, reload: bool) -> list[str]:

@@ -1,0 +1,79 @@
+"""`tocsin worker all`: runs the commands of several built-in workers as one process."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from tocsin.cli._worker_options import MEMBERS, encodable, run_worker, worker_options
+
+_SECRET_OPTIONS = "secrets_dir", "destinations_dir", "secrets", "client_cert"
+_COMMANDS: dict[str, click.Command] = {}  # by kind
+
+
+@click.command("all", short_help="Run the shell, HTTP and notification workers together.")
+@click.argument("kinds", nargs=-1, type=click.Choice(["shell", "http", "notify"]))
+@worker_options("default", "Maximum concurrent attempts of each kind.")
+@click.option(
+    "--notify-queue",
+    multiple=True,
+    default=["notifications"],
+    metavar="NAME",
+    callback=encodable,
+    help="Take notifications from this queue.  [repeatable; default: notifications]",
+)
+@click.option("--for-dev", is_flag=True, hidden=True)  # `tocsin dev`, where one user owns all jobs
+@click.pass_context
+def all_(context: click.Context, /, kinds: Sequence[str], for_dev: bool, **options: Any) -> None:
+    """Run the shell, HTTP and notification workers, or those named, in one process until Ctrl-C.
+
+    They share one health port and one drain, and take the options of their own commands. A command
+    can read whatever its worker can, so commands cannot be combined with the secrets of HTTP jobs
+    or notifications.
+
+    \b
+    Examples:
+      tocsin worker all
+      tocsin worker all http notify --secrets-dir /etc/tocsin/secrets --health-port 8080
+    """
+    from tocsin.worker._group import WorkerGroup  # noqa: PLC0415 - needs grpc
+
+    commands = {kind: _COMMANDS[kind] for kind in kinds or _COMMANDS}
+    names = {kind: {each.name for each in commands[kind].params} for kind in commands}
+    flags = {str(each.name): each.opts[0] for each in context.command.params}
+    for name in options.keys() - {"notify_queue" * ("notify" in names)}.union(*names.values()):
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{flags[name]} is not an option of {' or '.join(names)}")
+    if not for_dev:
+        _check_secrets(list(commands), options, flags)
+    members = context.meta[MEMBERS] = []
+    for kind, command in commands.items():
+        own = {name: value for name, value in options.items() if name in names[kind]}
+        queues = options["notify_queue" if kind == "notify" else "queues"]
+        context.invoke(command, **own | {"queues": queues})
+        members[-1].worker_id += f"-{kind}"
+    run_worker(WorkerGroup(context.meta.pop(MEMBERS)))
+
+
+def _check_secrets(kinds: list[str], options: Mapping[str, Any], flags: Mapping[str, str]) -> None:
+    """Refuses to run commands in a process that holds the secrets of requests."""
+    senders = " ".join(kind for kind in kinds if kind != "shell")
+    secret = [flags[name] for name in _SECRET_OPTIONS if options[name]]
+    secret += ["--proxy"] * ("@" in (options["proxy"] or ""))
+    if secret and senders and ("shell" in kinds or options["allow_commands"]):
+        other = "shell" if "shell" in kinds else "notify --allow-commands --queue commands"
+        raise click.UsageError(
+            f"commands could read the secrets of {secret[0]}: give it to `tocsin worker all "
+            f"{senders}`, and run `tocsin worker {other}` as another user or in another container"
+        )
+
+
+def add_kinds(*commands: click.Command) -> None:
+    """Lets `tocsin worker all` run these commands, and gives it their options."""
+    for command in commands:
+        _COMMANDS[str(command.name)] = command
+        known = {each.name for each in all_.params}
+        all_.params += [each for each in command.params if each.name not in known]
