@@ -6,26 +6,37 @@ import click
 
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import global_options
-from tocsin.cli.job import (
-    audit,
-    backfill,
-    control,
-    create,
-    delete,
-    dismiss,
-    files,
-    graph,
-    grid,
-    history,
-    move_runs,
-    pausing,
-    preview,
-    repair,
-    show,
-    sync,
-    update,
-    validate,
-)
+
+_COMMANDS = {
+    "create": ("tocsin.cli.job.create", "Create or update a job."),
+    "update": ("tocsin.cli.job.update", "Change some settings of a job."),
+    "edit": ("tocsin.cli.job.update", "Edit a job in your editor."),
+    "delete": ("tocsin.cli.job.delete", "Delete jobs."),
+    "preview": ("tocsin.cli.job.preview", "Show when a schedule fires."),
+    "validate": ("tocsin.cli.job.validate", "Check job files without a cluster."),
+    "diff": ("tocsin.cli.job.files", "Show how files differ from the stored jobs."),
+    "apply": ("tocsin.cli.job.files", "Create or update jobs from files."),
+    "export": ("tocsin.cli.job.files", "Print jobs as YAML for `tocsin job apply`."),
+    "sync": ("tocsin.cli.job.sync", "Store the jobs that a Python application declares."),
+    "list": ("tocsin.cli.job.show:list_", "List jobs."),
+    "get": ("tocsin.cli.job.show", "Show a job."),
+    "trigger": ("tocsin.cli.job.control", "Run a job now or later."),
+    "pause": ("tocsin.cli.job.pausing", "Pause jobs."),
+    "resume": ("tocsin.cli.job.pausing", "Resume paused jobs."),
+    "occurrences": ("tocsin.cli.job.show", "Show the outcome of each occurrence."),
+    "explain": ("tocsin.cli.job.audit", "Explain why a job did or did not run."),
+    "audit": ("tocsin.cli.job.audit", "Check for lost or duplicated occurrences."),
+    "grid": ("tocsin.cli.job.grid", "Show a pipeline's state by day or hour."),
+    "graph": ("tocsin.cli.job.graph", "Show a job's upstream and downstream jobs."),
+    "history": ("tocsin.cli.job.history", "Show who changed a job, when and how."),
+    "backfill": ("tocsin.cli.job.backfill", "Run missed or skipped occurrences."),
+    "repair": ("tocsin.cli.job.repair", "Run a pipeline's failed and missed times again."),
+    "move-runs": (
+        "tocsin.cli.job.move_runs:move_runs",
+        "Move waiting runs to a job's current definition.",
+    ),
+    "dismiss": ("tocsin.cli.job.dismiss", "Stop listing failures that will not be repaired."),
+}
 
 # The sections of `tocsin job --help`. Every command must be in one.
 _GROUPS = {
@@ -37,38 +48,7 @@ _GROUPS = {
 }
 
 
-@click.group(
-    cls=LazyGroup,
-    lazy={},
-    sections=_GROUPS,
-    commands=[
-        audit.audit,
-        audit.explain,
-        backfill.backfill,
-        delete.delete,
-        move_runs.move_runs,
-        control.trigger,
-        create.create,
-        dismiss.dismiss,
-        files.apply,
-        files.diff,
-        files.export,
-        graph.graph,
-        grid.grid,
-        history.history,
-        pausing.pause,
-        pausing.resume,
-        preview.preview,
-        repair.repair,
-        show.get,
-        show.list_,
-        show.occurrences,
-        sync.sync,
-        update.edit,
-        update.update,
-        validate.validate,
-    ],
-)
+@click.group(cls=LazyGroup, lazy=_COMMANDS, sections=_GROUPS)
 @global_options
 def job() -> None:
     """Create, inspect and control jobs.

@@ -43,7 +43,7 @@ _JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # NAMESPACE/JOB, which also mat
 _SCHEDULED_RUN = re.compile(r".+/[0-9]{8}T[0-9]{6}Z")
 
 
-@click.command(short_help="Check for lost or duplicated occurrences.")
+@click.command()
 @click.argument("name", required=False, default="", shell_complete=_complete.jobs)
 @range_options(
     "Audit occurrences after this time; a date means midnight UTC.  [default: as far "
@@ -143,7 +143,7 @@ def _fault_words(fault: AuditFault) -> str:
     return f"{fault.kind} {span}: {fault.message}"
 
 
-@click.command(short_help="Explain why a job did or did not run.")
+@click.command()
 @click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs_and_runs)
 @click.argument("time", type=Parsed("time", parse_time), required=False)
 @stale_option

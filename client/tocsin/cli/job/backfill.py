@@ -27,7 +27,7 @@ DAY_S = 86_400
 ASK_ABOVE = 100  # occurrences
 
 
-@click.command(short_help="Run missed or skipped occurrences.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @range_options("Start of the range; a date means midnight UTC.")
 @click.option(

@@ -40,7 +40,7 @@ def needed_by(client: Client, name: str) -> list[str]:
     return [need if isinstance(need, str) else need.job for need in needs]
 
 
-@click.command(short_help="Run a job now or later.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
     "--param",

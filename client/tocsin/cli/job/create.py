@@ -38,7 +38,7 @@ from tocsin.types import (
 )
 
 
-@click.command(short_help="Create or update a job.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")

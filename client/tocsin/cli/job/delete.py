@@ -28,7 +28,7 @@ DEPENDANTS_SHOWN = 5
 PLAN_SHOWN = 50  # a dry run shows every job
 
 
-@click.command(short_help="Delete jobs.")
+@click.command()
 @click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=_complete.jobs)
 @click.option(
     "--filter",

@@ -16,7 +16,7 @@ from tocsin.types import Job
 JOBS_SHOWN = 5
 
 
-@click.command(short_help="Stop listing failures that will not be repaired.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @range_options("Start of the range; a date means midnight UTC.  [default: the first failed time]")
 @global_options

@@ -84,7 +84,7 @@ def files_option(function: Function) -> Function:
     )(recursive_option(function))
 
 
-@click.command(short_help="Create or update jobs from files.")
+@click.command()
 @files_option
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @click.option(
@@ -217,7 +217,7 @@ def apply(
         ctx.exit(1)
 
 
-@click.command(short_help="Show how files differ from the stored jobs.")
+@click.command()
 @files_option
 @click.option(
     "--prune",
@@ -313,7 +313,7 @@ def diff(
         ctx.exit(CHANGES_FOUND)
 
 
-@click.command(short_help="Print jobs as YAML for `tocsin job apply`.")
+@click.command()
 @click.argument("names", nargs=-1, metavar="[JOB...]", shell_complete=_complete.jobs)
 @filter_option("jobs", "label.team=pay")
 @click.option("--full", is_flag=True, help="Include values that equal the cluster's defaults.")

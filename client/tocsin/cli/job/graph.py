@@ -20,7 +20,7 @@ from tocsin.graph import GraphNode, JobGraph
 _WORDS = {"leased": "running", "retry_wait": "retrying"}
 
 
-@click.command(short_help="Show a job's upstream and downstream jobs.")
+@click.command()
 @click.argument("name", metavar="JOB", shell_complete=_complete.jobs)
 @click.argument("time", type=Parsed("time", parse_time), required=False)
 @click.option(

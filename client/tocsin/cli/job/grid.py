@@ -43,7 +43,7 @@ _TO_REPAIR = ("failed", "cancelled", "missed", "skipped", "out_of_date")
 _TIME = Parsed("time", parse_instant)
 
 
-@click.command(short_help="Show a pipeline's state by day or hour.")
+@click.command()
 @click.argument("name", metavar="JOB", shell_complete=_complete.jobs)
 @click.option(
     "--by",

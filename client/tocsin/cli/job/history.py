@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 NAMES_SHOWN = 10
 
 
-@click.command(short_help="Show who changed a job, when and how.")
+@click.command()
 @click.argument("name", metavar="JOB", shell_complete=_complete.jobs)
 @click.option(
     "--limit", type=Whole(min=0), default=20, show_default=True, help="Maximum changes; 0 for all."

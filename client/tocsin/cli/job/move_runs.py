@@ -18,7 +18,7 @@ from tocsin.client import Client
 REFUSED_SHOWN = 20
 
 
-@click.command("move-runs", short_help="Move waiting runs to a job's current definition.")
+@click.command("move-runs")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
     "--current", is_flag=True, help="Apply any change, to all runs that have never started."

@@ -20,7 +20,7 @@ _names = click.argument(
 )
 
 
-@click.command(short_help="Pause jobs.")
+@click.command()
 @_names
 @click.option(
     "--hold",
@@ -61,7 +61,7 @@ def pause(
         _change_each(settings, names, "paused", change)
 
 
-@click.command(short_help="Resume paused jobs.")
+@click.command()
 @_names
 @click.option(
     "--skip",

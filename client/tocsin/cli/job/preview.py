@@ -35,7 +35,7 @@ from tocsin.types import (
 )
 
 
-@click.command(short_help="Show when a schedule fires.")
+@click.command()
 @click.argument("name", required=False, shell_complete=_complete.jobs)
 @field_options(*SCHEDULE_FIELDS, *EXCLUSION_FIELDS)
 @click.option(

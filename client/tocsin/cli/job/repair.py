@@ -39,7 +39,7 @@ _PLANNED = _TO_RUN | {"following_count": "to start after its upstream job"}
 _LEFT = {"unfinished_count": "unfinished", "unknown_count": "unknown", "paused_count": "paused"}
 
 
-@click.command(short_help="Run a pipeline's failed and missed times again.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @range_options("Start of the range; a date means midnight UTC.  [required]")
 @click.option("--dry-run", is_flag=True, help="Only print the plan.")

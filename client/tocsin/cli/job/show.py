@@ -48,7 +48,7 @@ from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 WATCH_EVERY_S = 2.0
 
 
-@click.command("list", short_help="List jobs.")
+@click.command("list")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
 @filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
 @click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
@@ -113,7 +113,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         dismiss.note_unrepaired(jobs)
 
 
-@click.command(short_help="Show a job.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @stale_option
 @global_options
@@ -311,7 +311,7 @@ def _shown_payload(job: Job) -> str:
         return f"{len(job.payload)} bytes of {job.content_type}"
 
 
-@click.command(short_help="Show the outcome of each occurrence.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @range_options("Start of the range; a date means midnight UTC.  [default: the oldest record]")
 @stale_option

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tocsin.worker import Worker
 
 
-@click.command(short_help="Store the jobs that a Python application declares.")
+@click.command()
 @click.argument("reference", metavar="MODULE:WORKER")
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")

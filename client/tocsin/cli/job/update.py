@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 
-@click.command(short_help="Change some settings of a job.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*(replace(field, default="") for field in FIELDS))
 @click.option(
@@ -88,7 +88,7 @@ def update(
         _output.note(f"warning: {warning}")
 
 
-@click.command(short_help="Edit a job in your editor.")
+@click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @_stranded.move_option
 @_stranded.keep_option

@@ -19,7 +19,7 @@ from tocsin.cli._schedule_notes import print_notes
 from tocsin.cli.job.files import files_option, read_files
 
 
-@click.command(short_help="Check job files without a cluster.")
+@click.command()
 @files_option
 @config_option
 @output_option
