@@ -18,7 +18,7 @@ from click.testing import Result
 
 from tests.support.cli import FakeClient, make_job, make_run
 from tocsin.cli import _output
-from tocsin.cli.job import show
+from tocsin.cli.job import listing
 from tocsin_node.config import load
 
 Tocsin = Callable[..., Result]
@@ -150,7 +150,7 @@ def test_times_are_in_utc_unless_local_ones_are_asked_for(
 def test_a_watched_list_is_printed_when_it_has_changed(
     tocsin: Tocsin, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(show, "WATCH_EVERY_S", 0.0)
+    monkeypatch.setattr(listing, "WATCH_EVERY_S", 0.0)
     looks: list[list[Any]] = [
         [make_job("a/b")],
         [make_job("a/b")],

@@ -48,7 +48,7 @@ def _getters(kind: Any, descriptor: Any) -> list[tuple[str, _Convert]]:
 
 def _getter(field: Any, hint: Any) -> _Convert:
     name, get = field.name, operator.attrgetter(field.name)
-    if field.message_type and field.message_type.GetOptions().map_entry:
+    if is_repeated(field) and field.message_type and field.message_type.GetOptions().map_entry:
         return lambda message: dict(sorted(get(message).items()))
     convert = _converter(field, hint)
     if is_repeated(field):

@@ -18,9 +18,10 @@ from tocsin._specs.times import (
     parse_instant,
     shown_instant,
 )
-from tocsin.types import Job, Queue
 
 if TYPE_CHECKING:
+    from tocsin.types import Job, Queue
+
     ParamType = click.ParamType[Any]
 else:
     ParamType = click.ParamType  # generic only since click 8.4
@@ -92,7 +93,7 @@ def check_silent(*, silent: bool, until: datetime | None) -> None:
 
 def shown_pause(paused: Job | Queue) -> str:
     """Such as `paused`, or `paused and held until 2026-11-29T07:00:00Z`."""
-    held = " and held" if isinstance(paused, Job) and paused.held else ""
+    held = " and held" if getattr(paused, "held", False) else ""
     until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
     return f"paused{held}{until}{', silent' if paused.silent else ''}"
 

@@ -18,7 +18,7 @@ _COMMANDS = {
     "apply": ("tocsin.cli.job.files", "Create or update jobs from files."),
     "export": ("tocsin.cli.job.files", "Print jobs as YAML for `tocsin job apply`."),
     "sync": ("tocsin.cli.job.sync", "Store the jobs that a Python application declares."),
-    "list": ("tocsin.cli.job.show:list_", "List jobs."),
+    "list": ("tocsin.cli.job.listing:list_", "List jobs."),
     "get": ("tocsin.cli.job.show", "Show a job."),
     "trigger": ("tocsin.cli.job.control", "Run a job now or later."),
     "pause": ("tocsin.cli.job.pausing", "Pause jobs."),

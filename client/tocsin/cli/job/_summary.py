@@ -70,3 +70,7 @@ def shown_schedule(schedule: Schedule) -> str:
     if isinstance(schedule, Every):
         return f"every {shown_duration(schedule.interval)}"
     return f"at {shown_instant(schedule.time)}"
+
+
+def shown_labels(job: Job) -> str:
+    return " ".join(f"{key}={value}" for key, value in sorted(job.labels.items())) or "-"

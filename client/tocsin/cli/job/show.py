@@ -1,4 +1,4 @@
-"""`tocsin job list`, `get` and `occurrences`."""
+"""`tocsin job get` and `occurrences`."""
 
 from __future__ import annotations
 
@@ -16,12 +16,9 @@ from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._attempts import error_fields
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
     Settings,
-    filter_option,
     global_options,
-    partial_option,
     pass_settings,
     range_options,
     stale_option,
@@ -30,87 +27,20 @@ from tocsin.cli._output import Column
 from tocsin.cli.job import dismiss
 from tocsin.cli.job._summary import (
     shown_after,
+    shown_labels,
     shown_next,
     shown_schedule,
-    shown_starts,
 )
 from tocsin.errors import ApiError
 from tocsin.types import (
     Job,
     RetryPolicy,
 )
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
-WATCH_EVERY_S = 2.0
-
-
-@click.command("list")
-@click.argument("namespace", default="", shell_complete=_complete.namespaces)
-@filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
-@click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
-@stale_option
-@partial_option
-@global_options
-@pass_settings
-def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:
-    """List the jobs in NAMESPACE (billing or billing/), or in all namespaces, sorted by name.
-
-    \b
-    Examples:
-      tocsin job list
-      tocsin job list billing/ --filter 'label.team=pay'
-      tocsin job list --filter result=FAILED
-      tocsin job list -o name | xargs -n1 tocsin job pause
-      tocsin job list -o wide --local --watch
-    """
-    parent = namespace.removesuffix("/")
-    with settings.client() as client:
-
-        def show() -> None:
-            jobs = list(client.list_jobs(parent=parent, filter=filter_, stale_ok=stale))
-            if parent and not jobs:
-                check_namespace(client, parent, stale=stale)
-            _show_jobs(settings, jobs)
-
-        if watch:
-            _output.again(show, every_s=WATCH_EVERY_S)
-        else:
-            show()
-
-
-def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
-    later = Column[Job]("LATER", lambda job: str(job.deferred_run_count), right=True)
-    _output.show_list(
-        settings,
-        jobs,
-        [
-            Column("JOB", lambda job: job.name),
-            Column("SCHEDULE", shown_starts),
-            Column("RESULT", dismiss.shown_result),
-            Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
-            Column("NEXT", shown_next),
-            Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
-            *([later] if any(job.deferred_run_count for job in jobs) else []),
-            Column("HANDLER", lambda job: job.handler),
-            Column("QUEUE", lambda job: job.queue),
-            Column("PRIORITY", lambda job: str(job.priority), right=True, wide=True),
-            Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
-            Column("LABELS", _shown_labels, wide=True),
-            Column("UPDATED", lambda job: shown_instant(job.update_time), wide=True),
-            Column("DESCRIPTION", lambda job: job.description.strip() or "-", wide=True),
-        ],
-        to_json=as_json,
-        name=lambda job: job.name,
-        empty="no jobs",
-        spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN"),
-    )
-    if settings.output in ("table", "wide"):
-        _stalls.note_blocked(jobs)
-        dismiss.note_unrepaired(jobs)
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 
 @click.command()
@@ -209,16 +139,12 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             ),
             ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
-            ("labels", _shown_labels(job)),
+            ("labels", shown_labels(job)),
             ("uid, etag", f"{job.uid}, {job.etag}"),
             ("created", shown_instant(job.create_time)),
             ("updated", shown_instant(job.update_time)),
         ]
     )
-
-
-def _shown_labels(job: Job) -> str:
-    return " ".join(f"{key}={value}" for key, value in sorted(job.labels.items())) or "-"
 
 
 def _notify_fields(job: Job) -> list[tuple[str, str]]:

@@ -1,0 +1,91 @@
+"""`tocsin job list`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _complete, _output, _stalls
+from tocsin.cli._json import as_json
+from tocsin.cli._names import check_namespace
+from tocsin.cli._options import (
+    Settings,
+    filter_option,
+    global_options,
+    partial_option,
+    pass_settings,
+    stale_option,
+)
+from tocsin.cli._output import Column
+from tocsin.cli.job import dismiss
+from tocsin.cli.job._summary import shown_labels, shown_next, shown_starts
+from tocsin.types import Job
+
+WATCH_EVERY_S = 2.0
+
+
+@click.command("list")
+@click.argument("namespace", default="", shell_complete=_complete.namespaces)
+@filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
+@click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
+@stale_option
+@partial_option
+@global_options
+@pass_settings
+def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:
+    """List the jobs in NAMESPACE (billing or billing/), or in all namespaces, sorted by name.
+
+    \b
+    Examples:
+      tocsin job list
+      tocsin job list billing/ --filter 'label.team=pay'
+      tocsin job list --filter result=FAILED
+      tocsin job list -o name | xargs -n1 tocsin job pause
+      tocsin job list -o wide --local --watch
+    """
+    parent = namespace.removesuffix("/")
+    with settings.client() as client:
+
+        def show() -> None:
+            jobs = list(client.list_jobs(parent=parent, filter=filter_, stale_ok=stale))
+            if parent and not jobs:
+                check_namespace(client, parent, stale=stale)
+            _show_jobs(settings, jobs)
+
+        if watch:
+            _output.again(show, every_s=WATCH_EVERY_S)
+        else:
+            show()
+
+
+def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
+    later = Column[Job]("LATER", lambda job: str(job.deferred_run_count), right=True)
+    _output.show_list(
+        settings,
+        jobs,
+        [
+            Column("JOB", lambda job: job.name),
+            Column("SCHEDULE", shown_starts),
+            Column("RESULT", dismiss.shown_result),
+            Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
+            Column("NEXT", shown_next),
+            Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
+            *([later] if any(job.deferred_run_count for job in jobs) else []),
+            Column("HANDLER", lambda job: job.handler),
+            Column("QUEUE", lambda job: job.queue),
+            Column("PRIORITY", lambda job: str(job.priority), right=True, wide=True),
+            Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
+            Column("LABELS", shown_labels, wide=True),
+            Column("UPDATED", lambda job: shown_instant(job.update_time), wide=True),
+            Column("DESCRIPTION", lambda job: job.description.strip() or "-", wide=True),
+        ],
+        to_json=as_json,
+        name=lambda job: job.name,
+        empty="no jobs",
+        spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN"),
+    )
+    if settings.output in ("table", "wide"):
+        _stalls.note_blocked(jobs)
+        dismiss.note_unrepaired(jobs)
