@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from tocsin._dataclasses import dataclass
 
 
 @dataclass(frozen=True, kw_only=True)

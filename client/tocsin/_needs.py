@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY
 from datetime import datetime, timedelta
 from typing import Literal
+
+from tocsin._dataclasses import dataclass
 
 CHOICES = {
     "match": ("time", "day"),

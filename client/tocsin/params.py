@@ -7,9 +7,11 @@ import json
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY
 from datetime import date, datetime
 from typing import Any
+
+from tocsin._dataclasses import dataclass
 
 __all__ = ["Param", "ParamType"]
 

@@ -14,6 +14,11 @@ A node with shards becomes their supervisor, which runs this module again for ea
 
 from __future__ import annotations
 
+import gc
+
+if __name__ == "__main__":
+    gc.disable()  # until the start is over: the modules being loaded are not garbage
+
 import argparse
 import asyncio
 import contextlib
@@ -32,8 +37,15 @@ from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, ignored_variables, load
 from tocsin_node.core import schemas
-from tocsin_node.raft.engine import Engine, LeaderEvent, RaftError, StartRefused
-from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import (
+    OPERATOR_ERRORS,
+    FolderRefused,
+    NodeRemoved,
+    RaftError,
+    StartRefused,
+)
+from tocsin_node.raft.options import LeaderEvent
 from tocsin_node.raft.startup import StartFlag, check_start
 from tocsin_node.raft.storage.datadir import forget_refusal
 from tocsin_node.recovery import founding
@@ -130,7 +142,7 @@ class _Run:
         serve_poller_eagerly(loop)
         for number in STOP_SIGNALS:
             loop.add_signal_handler(number, self._on_signal)
-        gc_tuning.disable_for_startup()
+        gc.disable()  # the state being loaded is not garbage
         in_force = founding.waived(config) if flag == "new-cluster" else config
         server = Server(in_force, node_id, on_fatal=self._on_fatal, rejoin=rejoin)
         replica = server.group.replica

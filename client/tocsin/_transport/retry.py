@@ -9,8 +9,9 @@ from __future__ import annotations
 import random
 import secrets
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from tocsin._dataclasses import dataclass
 from tocsin.errors import (
     ApiError,
     DeadlineExceeded,

@@ -13,7 +13,7 @@ from typing import Any, Never
 
 import click
 
-from tocsin.cli import _arguments
+from tocsin.cli import _arguments, _startup
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options
 
@@ -167,6 +167,7 @@ def cli() -> None:
 
 def main() -> None:
     """The entry point of the `tocsin` script. Exits the process."""
+    _startup.own_process()
     cli.main()
 
 

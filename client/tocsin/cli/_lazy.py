@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin.cli import _startup
 from tocsin.cli._needs_node import INSTALL, has_node, need_node
 
 if TYPE_CHECKING:
@@ -42,7 +43,8 @@ class LazyGroup(click.Group):
             return listed
         module, _, attribute = module.partition(":")
         attribute = attribute or (f"{cmd_name}_" if keyword.iskeyword(cmd_name) else cmd_name)
-        command: click.Command = getattr(importlib.import_module(module), attribute)
+        with _startup.importing():
+            command: click.Command = getattr(importlib.import_module(module), attribute)
         command.short_help = listed.short_help
         return command
 

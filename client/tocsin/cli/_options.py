@@ -13,6 +13,7 @@ import click
 
 from tocsin import shards
 from tocsin._specs.times import show_local
+from tocsin.cli import _startup
 from tocsin.cli._values import BOUND, DURATION, END_OF_DAY, LAST_TIME
 from tocsin.errors import Unavailable
 
@@ -55,8 +56,8 @@ class Settings:
         """
         if self.open_client is not None:
             return self.open_client(self)
-        # Imported here, because neither help nor `up` needs gRPC.
-        from tocsin.client import Client  # noqa: PLC0415
+        with _startup.importing():
+            from tocsin.client import Client  # noqa: PLC0415 - neither help nor `up` needs gRPC
 
         return Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
 

@@ -31,12 +31,6 @@ POSTPONEMENTS_MAX = 23  # consecutive full collections that a leader skips
 log = logging.getLogger("tocsin_node.gc_tuning")
 
 
-def disable_for_startup() -> None:
-    """Disables garbage collection during startup, since the state being loaded is not garbage."""
-    gc.collect()
-    gc.disable()
-
-
 def set_thresholds() -> None:
     """Freezes the objects loaded so far, and enables young collections only."""
     gc.freeze()

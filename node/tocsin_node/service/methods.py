@@ -12,6 +12,7 @@ from tocsin_node.service.access import permission as p
 from tocsin_node.service.access.caller import Role
 
 PATH_PREFIX = "/tocsin.v1."
+PUBLIC_BYTES_MAX = 64 * 1024  # of a request that needs no token
 
 
 class Effect(Enum):

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import gc
+
+if __name__ == "__main__":
+    gc.disable()  # until the start is over: the modules being loaded are not garbage
+
 import asyncio
 import contextlib
 import dataclasses
@@ -72,4 +77,6 @@ def _report_ready(app: Starlette) -> None:
 
 
 if __name__ == "__main__":
+    gc.freeze()
+    gc.enable()
     sys.exit(main(*sys.argv[1:]))

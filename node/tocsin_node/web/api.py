@@ -21,9 +21,8 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError
 from tocsin.v1 import access_pb2
 from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.access.guard import PUBLIC_BYTES_MAX
 from tocsin_node.service.access.permission import Permission
-from tocsin_node.service.methods import METHODS
+from tocsin_node.service.methods import METHODS, PUBLIC_BYTES_MAX
 from tocsin_node.web import events, guards, openapi, request_json
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response

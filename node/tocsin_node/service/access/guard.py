@@ -31,7 +31,7 @@ from tocsin_node.service.access.redaction import redact
 from tocsin_node.service.access.streams import OpenStreams
 from tocsin_node.service.access.tokens import Verifier, bearer_hash, invalid_token
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method, Route
+from tocsin_node.service.methods import METHODS, PATH_PREFIX, PUBLIC_BYTES_MAX, Method, Route
 from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
@@ -46,7 +46,6 @@ DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # most open streams per principal and method
 WORKER_STREAMS_MAX = 5_000  # the same for workers; after Hello, admission.py applies a lower one
 TARGET_LENGTH_MAX = 256
-PUBLIC_BYTES_MAX = 64 * 1024
 PUBLIC_PER_TICK_MAX = 200
 PUBLIC_PER_ADDRESS_MAX = 50  # most calls without a token from one address in each `TICK_S`
 

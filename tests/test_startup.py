@@ -1,0 +1,76 @@
+"""Each kind of process loads only the modules that it uses."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.cluster import running
+
+COMMAND = """
+import atexit, gc, sys
+atexit.register(lambda: print(gc.isenabled(), gc.get_freeze_count(), *sys.modules, file=sys.stderr))
+from tocsin.cli import main
+main()
+"""
+
+APPLICATION = """
+import tocsin
+notes = open("notes", "w")
+notes.write("flushed at exit")
+worker = tocsin.Worker(app="shop")
+@worker.job(cron="0 3 * * *")
+def report(): ...
+"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("node"), 1) as cluster:
+        yield cluster
+
+
+def tocsin(node, *arguments, cwd=None):
+    """Returns the output, whether the collector ran with frozen objects, and the loaded modules."""
+    command = [sys.executable, "-c", COMMAND, "-c", node.scratch.config, *arguments]
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    enabled, frozen, *modules = done.stderr.splitlines()[-1].split()
+    return done.stdout, enabled == "True" and int(frozen) > 0, modules
+
+
+def loaded_by(module):
+    program = f"import sys, {module}; print(*sys.modules)"
+    return set(subprocess.check_output([sys.executable, "-c", program], text=True).split())
+
+
+def test_listing_jobs_loads_no_other_command_and_no_file_reader(node):
+    tocsin(node, "job", "create", "hello", "--cron", "0 3 * * *", "--command", "true")
+    output, is_tuned, modules = tocsin(node, "job", "list")
+    assert "default/hello" in output
+    assert is_tuned
+    commands = {name for name in modules if name.startswith("tocsin.cli.job.")}
+    assert commands == {f"tocsin.cli.job.{name}" for name in ("listing", "dismiss", "_summary")}
+    unused = "tocsin.worker", "tocsin._imports", "tocsin._specs.job_fields", "tocsin_node"
+    unused += "rich", "msgspec", "pydantic", "httpcore"
+    assert [name for name in modules if name.startswith(unused)] == []
+
+
+def test_help_loads_neither_the_public_types_nor_protobuf(node):
+    _, _, modules = tocsin(node, "job", "--help")
+    assert {"tocsin.types", "google.protobuf", "grpc"}.intersection(modules) == set()
+
+
+def test_an_application_that_a_command_loaded_is_finalized_at_exit(node, tmp_path):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    tocsin(node, "job", "sync", "shop:worker", cwd=tmp_path)
+    assert (tmp_path / "notes").read_text() == "flushed at exit"
+
+
+def test_a_node_starts_without_loading_the_client_or_the_worker():
+    assert loaded_by("tocsin_node.__main__") & {"tocsin.client", "tocsin.worker"} == set()
+
+
+def test_the_web_process_loads_neither_raft_nor_the_state_machine():
+    unused = {"pysyncobj", "tocsin_node.core.machine"}
+    assert loaded_by("tocsin_node.web.__main__") & unused == set()
