@@ -147,6 +147,21 @@ def test_a_packages_modules_form_no_circle_even_for_type_checking(package, impor
     graphlib.TopologicalSorter(imports).prepare()
 
 
+LINES_MAX = 800
+LONG_MODULES = {
+    "node/tocsin_node/raft/engine.py": (
+        "One object owns the order of starting, running and stopping a member, and each part "
+        "with a state of its own is already a module."
+    ),
+}
+
+
+def test_no_source_module_is_too_long() -> None:
+    """Split a module that is, or give the reason in LONG_MODULES."""
+    paths = [*_modules(ROOT / "client" / "tocsin"), *_modules(NODE)]
+    assert {_name(path) for path in paths if len(_lines(path)) > LINES_MAX} == set(LONG_MODULES)
+
+
 def test_only_the_lazy_group_imports_commands_by_name() -> None:
     """Neither mypy nor the import contracts can follow a string."""
     paths = [*_modules(ROOT / "client" / "tocsin" / "cli"), *_modules(NODE / "cli")]
