@@ -27,7 +27,9 @@ from pathlib import Path
 from typing import Any
 
 from bench._cluster import report, surroundings
-from tocsin_node.raft.engine import Engine, RaftError, RaftOptions
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import RaftError
+from tocsin_node.raft.options import RaftOptions
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security import certs
 

@@ -24,7 +24,8 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core import snapshot
 from tocsin_node.core.result import Applied
-from tocsin_node.raft.engine import Engine, RaftOptions
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.options import RaftOptions
 from tocsin_node.replica import Replica
 from tocsin_node.schedule.zone import packaged_rules
 

@@ -36,12 +36,9 @@ from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.monitoring.metrics import Load
-from tocsin_node.raft.engine import (
-    Engine,
-    JournalFailed,
-    RaftOptions,
-    StartRefused,
-)
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import JournalFailed, StartRefused
+from tocsin_node.raft.options import RaftOptions
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.schedule import ZoneDatabase
 from tocsin_node.security.certs import CertificateError, TlsFiles, ensure, node_files

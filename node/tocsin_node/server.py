@@ -30,12 +30,8 @@ from tocsin_node.group import RaftGroup
 from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.monitoring.metrics_http import Protection
-from tocsin_node.raft.engine import (
-    AddressInUse,
-    AddressRefused,
-    Engine,
-    TlsRefused,
-)
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import AddressInUse, AddressRefused, TlsRefused
 from tocsin_node.replica import Replica
 from tocsin_node.runtime import open_files
 from tocsin_node.runtime.handshakes import Handshakes

@@ -33,7 +33,7 @@ from tocsin_node.api.metadata import (
     LEADER_ID_KEY,
 )
 from tocsin_node.clock import ClusterClock, HostClock
-from tocsin_node.raft.engine import NotLeader
+from tocsin_node.raft.errors import NotLeader
 from tocsin_node.replica import Replica
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.routing import Router

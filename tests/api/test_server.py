@@ -32,7 +32,7 @@ from tests.support.api import (
 from tocsin.v1 import cluster_pb2, cluster_pb2_grpc, job_pb2, run_pb2
 from tocsin_node.__main__ import main
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.raft.engine import AddressInUse, DataDirInUse, RaftError
+from tocsin_node.raft.errors import AddressInUse, DataDirInUse, RaftError
 from tocsin_node.server import Server
 
 SERVING = health_pb2.HealthCheckResponse.SERVING

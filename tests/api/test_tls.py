@@ -16,7 +16,7 @@ from tests.support.api import DEADLINE_S, config, create, free_address, running,
 from tocsin import AsyncClient, Unavailable
 from tocsin._transport import credentials
 from tocsin._transport.addresses import split_address
-from tocsin_node.raft.engine import AddressInUse
+from tocsin_node.raft.errors import AddressInUse
 from tocsin_node.security import certs, provision, reloading
 from tocsin_node.server import Server
 

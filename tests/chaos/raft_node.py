@@ -28,7 +28,9 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from tocsin_node.raft.engine import Engine, RaftError, RaftOptions, StartRefused
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import RaftError, StartRefused
+from tocsin_node.raft.options import RaftOptions
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.security import certs
 

@@ -13,7 +13,8 @@ from tocsin_node.core.model import Schedule, ScheduleKind, release_order
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.fitness import CLOCK_OFF, NodeFitness
 from tocsin_node.leader.ticker import Ticker
-from tocsin_node.raft.engine import Fitness, PeerStatus
+from tocsin_node.raft._clock import Fitness
+from tocsin_node.raft.options import PeerStatus
 
 
 def standing(sim: Sim, node_id: str, tzdata: str = "2026f") -> NodeFitness:

@@ -24,7 +24,8 @@ from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.planning import planner
-from tocsin_node.raft.engine import Engine, NotLeader
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import NotLeader
 from tocsin_node.raft.members import Members
 from tocsin_node.replica import Replica
 

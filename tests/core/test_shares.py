@@ -140,7 +140,9 @@ def test_every_limit_has_a_row():
     assert configured - NOT_SHARED == {each.setting for each in shares.RESOURCES} - {""}
     stored = {*Limits.__struct_fields__, *ByteLimits.__struct_fields__} - NOT_SHARED
     assert stored <= {each.name for each in shares.RESOURCES}
-    assert set(capacity.usage(Machine().state, "a")) == {*REFUSING, *EVICTING}
+    state, replicated = Machine().state, [each for each in shares.RESOURCES if each.replicated]
+    usage = {each: capacity.share(state, each, "a") for each in replicated}
+    assert set(usage) == {*REFUSING, *EVICTING}
 
 
 class Plain(Holder):

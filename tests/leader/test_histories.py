@@ -20,7 +20,7 @@ from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.leader.dispatch import placement
-from tocsin_node.raft.engine import NotLeader, OutcomeUnknown
+from tocsin_node.raft.errors import NotLeader, OutcomeUnknown
 from tocsin_node.replica import Refused
 from tocsin_node.runtime import slicing
 

@@ -11,7 +11,7 @@ from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, RetryPolicy, RunState
 from tocsin_node.leader.leases import RENEWAL_GRACE_MS
-from tocsin_node.raft.engine import NotLeader
+from tocsin_node.raft.errors import NotLeader
 
 LEASE_S = 10.0
 

@@ -15,7 +15,7 @@ from tocsin_node.core.result import Reason
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.upgrade import Upgrade
-from tocsin_node.raft.engine import PeerStatus
+from tocsin_node.raft.options import PeerStatus
 from tocsin_node.replica import Refused
 
 

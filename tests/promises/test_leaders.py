@@ -12,7 +12,7 @@ from tocsin import Context, Cron, Every, Job, OverlapPolicy, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core.model import Outcome, Overlap
 from tocsin_node.planning.audit import audit, copy_history
-from tocsin_node.raft.engine import NotLeader
+from tocsin_node.raft.errors import NotLeader
 
 START = datetime(2026, 11, 29, 7, 0, tzinfo=UTC)
 ELECTIONS = 100

@@ -18,9 +18,10 @@ import pytest
 from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
 from tests.support.log import single_commands
+from tocsin_node.core import shares
 from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
-from tocsin_node.core.rules.lease import blocked
-from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.lease import not_ready
+from tocsin_node.core.rules.resources import capacity, limits
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot, writing
 from tocsin_node.core.store.jobs import put_job
@@ -48,7 +49,8 @@ def replay(log: list[tuple[int, int, list[bytes]]], state: State) -> State:
 def usage(state):
     """What each namespace holds of every shared limit. The parts must add up to the total."""
     found = {}
-    for resource, share in capacity.usage(state, "").items():
+    for resource in (each for each in shares.RESOURCES if each.replicated):
+        share = capacity.share(state, resource, "")
         found[resource.name] = +Counter(dict(capacity.holdings(state, resource)))
         assert found[resource.name].total() == share.total, resource.name
     return found
@@ -146,7 +148,10 @@ def test_nothing_depends_on_what_a_node_was_asked(seed: int) -> None:
                 state = restore(snapshot(state))
             case number if number < 20:
                 for name in state.waiting:
-                    blocked(state, state.runs[name], now_ms=state.time_ms)
+                    run = state.runs[name]
+                    own = state.index_for(run)
+                    if not not_ready(state, own, run, state.time_ms):
+                        limits.refused_by(run, limits.applicable(state, own, run), state.time_ms)
     assert snapshot(state) == snapshot(world.state), f"seed {seed}"
 
 

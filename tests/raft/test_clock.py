@@ -13,7 +13,7 @@ import pytest
 from tocsin_node.raft._clock import EAGER_PERIOD_MS, FRESH_MS, PERIOD_MS, ClockPings, Fitness
 from tocsin_node.raft._frames import decode, encode
 from tocsin_node.raft._prevote import DOUBT_TIMEOUTS, PreVote
-from tocsin_node.raft.engine import TransferFailed, TransferReason
+from tocsin_node.raft.errors import TransferFailed, TransferReason
 from tocsin_node.raft.members import Members
 
 

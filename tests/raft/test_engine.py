@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from tocsin_node.raft import _core
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
     AddressInUse,
     AddressRefused,
     ApplyFailed,
@@ -23,11 +23,10 @@ from tocsin_node.raft.engine import (
     OutcomeUnknown,
     Overloaded,
     ProposalExpired,
-    RaftOptions,
-    Role,
     UnsupportedCore,
     WrongDataDir,
 )
+from tocsin_node.raft.options import RaftOptions, Role
 from tocsin_node.raft.storage.journal import Journal
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from tocsin_node.raft.engine import StartRefused
+from tocsin_node.raft.errors import StartRefused
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.datadir import forget_refusal
 

@@ -13,17 +13,17 @@ import pytest
 from tocsin_node.raft import _core
 from tocsin_node.raft import engine as engine_module
 from tocsin_node.raft import transport as transport_module
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
     EngineStopped,
     NotLeader,
     OutcomeUnknown,
-    TlsFiles,
     TlsRefused,
     TransferFailed,
     TransferReason,
 )
 from tocsin_node.raft.transport import Refusal
 from tocsin_node.security import certs
+from tocsin_node.security.certs import TlsFiles
 
 
 class Relay:

@@ -10,7 +10,7 @@ import pytest
 
 from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
-from tocsin_node.raft.engine import NotLeader, OutcomeUnknown, StartRefused, WrongDataDir
+from tocsin_node.raft.errors import NotLeader, OutcomeUnknown, StartRefused, WrongDataDir
 from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.recovery import is_untouched

@@ -10,7 +10,7 @@ from tocsin_node.raft import _replication
 from tocsin_node.raft._frames import LogState, Progress
 from tocsin_node.raft._progress import ProgressFile, describe_loss
 from tocsin_node.raft._rollback import RollbackGuard
-from tocsin_node.raft.engine import LogConflict, WrongDataDir
+from tocsin_node.raft.errors import LogConflict, WrongDataDir
 
 
 async def write(cluster, *commands):

@@ -15,14 +15,14 @@ import pytest
 from tests.support.raft import DEADLINE_S, Member, until
 from tocsin_node.raft import _snapshots
 from tocsin_node.raft._snapshots import BEHIND_MAX, WINDOW_BYTES
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
     JournalDamaged,
     OutcomeUnknown,
     SnapshotDamaged,
     StartRefused,
+    StateDiverged,
     WrongDataDir,
 )
-from tocsin_node.raft.errors import StateDiverged
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base

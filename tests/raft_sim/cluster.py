@@ -24,8 +24,9 @@ from tests.raft_sim.links import Network, SimLinks, Weather
 from tests.raft_sim.loop import Process, World
 from tocsin_node.raft import _core, _snapshots
 from tocsin_node.raft import engine as engine_module
-from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions, StartRefused
-from tocsin_node.raft.errors import NodeRemoved
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import JournalFailed, NodeRemoved, StartRefused
+from tocsin_node.raft.options import RaftOptions
 from tocsin_node.raft.startup import StartFlag, check_start
 from tocsin_node.raft.storage import eviction
 from tocsin_node.raft.storage import journal as journal_module

@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 from tests.raft_sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
 from tests.raft_sim.damage import Damage
 from tests.raft_sim.links import Weather, calm
-from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, RaftError
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import NotLeader, OutcomeUnknown, RaftError
 
 EVENTS_MIN = 500
 FAULTS_MIN = 5

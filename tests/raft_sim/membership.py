@@ -14,7 +14,8 @@ from dataclasses import replace
 
 from tests.raft_sim.cluster import OPTIONS, Node, RaftSimCluster, simulated
 from tests.raft_sim.history import WEATHERS, History
-from tocsin_node.raft.engine import Engine, RaftError
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import RaftError
 
 SPARES = 4
 CHANGES_MIN = 3

@@ -13,7 +13,8 @@ from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._membership import MembershipChanges
 from tocsin_node.raft._rejoin import Rejoin
-from tocsin_node.raft.engine import Engine, RaftError, StartRefused
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import RaftError, StartRefused
 from tocsin_node.raft.members import Members
 
 A, B, C, D, E, F = (f"n{number}" for number in range(1, 7))

@@ -9,7 +9,8 @@ import math
 from collections import deque
 
 from tocsin_node.embedded.engine import EmbeddedEngine, Log
-from tocsin_node.raft.engine import LeaderEvent, NotLeader, OutcomeUnknown
+from tocsin_node.raft.errors import NotLeader, OutcomeUnknown
+from tocsin_node.raft.options import LeaderEvent
 
 
 class SlowLog(Log):

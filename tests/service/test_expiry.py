@@ -24,7 +24,7 @@ from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.snapshot import capture, restore_chunks
 from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.metrics import Metrics
-from tocsin_node.raft.engine import SnapshotFailed
+from tocsin_node.raft.errors import SnapshotFailed
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access import service as access_service
 from tocsin_node.service.stalls import short_leases

@@ -15,7 +15,7 @@ from tocsin_node.admission import RequestError, Violation
 from tocsin_node.api.interceptor import abort
 from tocsin_node.api.metadata import DETAILS_KEY
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
     EngineStopped,
     NotLeader,
     OperationTooLarge,

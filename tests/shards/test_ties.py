@@ -49,8 +49,8 @@ def named_move(rejected):
 
 
 def tied(m, *namespaces):
-    found = ties.tied(m.state, namespaces)
-    assert found == ties.tied(snapshot.restore(snapshot.snapshot(m.state)), namespaces)
+    found = ties.Ties.scanned(m.state).tied(namespaces)
+    assert found == ties.Ties.scanned(snapshot.restore(snapshot.snapshot(m.state))).tied(namespaces)
     assert [name for name, reason in found.items() if not reason] == list(namespaces)
     return sorted(found)
 

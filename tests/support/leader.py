@@ -44,9 +44,10 @@ from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.planning import planner
-from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, PeerStatus
-from tocsin_node.raft.errors import DiskFull
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import DiskFull, NotLeader, OutcomeUnknown
 from tocsin_node.raft.members import Members
+from tocsin_node.raft.options import PeerStatus
 from tocsin_node.replica import Replica
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.workers.service import WorkerService

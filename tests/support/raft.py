@@ -18,7 +18,9 @@ import pysyncobj.tcp_server
 import pytest
 
 from tests.support import async_waiting
-from tocsin_node.raft.engine import Engine, JournalFailed, LeaderEvent, RaftOptions
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import JournalFailed
+from tocsin_node.raft.options import LeaderEvent, RaftOptions
 from tocsin_node.runtime.ports import free_ports
 
 DEADLINE_S = 20.0

@@ -26,7 +26,7 @@ from tocsin_node.api.metadata import RELAY_KEY, caller_metadata, forwarded_metad
 from tocsin_node.core import shares
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SharedSlice
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Route
 from tocsin_node.service.node_limit import NodeLimit, holder
@@ -200,8 +200,7 @@ async def _copy(
         raise ConnectionLost from error
     finally:
         upstream.cancel()
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
+        await cancel_and_wait(sending)
 
 
 async def _send(frames: AsyncIterable[bytes], upstream: Any) -> None:

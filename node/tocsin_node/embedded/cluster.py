@@ -34,6 +34,7 @@ from tocsin_node.embedded.loop import SteppedLoop
 from tocsin_node.embedded.wire import Port, Wire
 from tocsin_node.raft.engine import Engine
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.tasks import cancel_and_wait
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.server import Server
 
@@ -255,9 +256,7 @@ class EmbeddedCluster:
         for node_id in list(self._servers):
             await self._kill(node_id)
         others = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
+        await cancel_and_wait(*others)
 
     # -- time --------------------------------------------------------------------------------------
 

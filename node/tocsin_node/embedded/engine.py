@@ -12,16 +12,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.raft.engine import (
-    EngineStopped,
-    Fitness,
-    LeaderEvent,
-    NotLeader,
-    PeerStatus,
-    Role,
-)
-from tocsin_node.raft.errors import TransferFailed, TransferReason
+from tocsin_node.raft._clock import Fitness
+from tocsin_node.raft.errors import EngineStopped, NotLeader, TransferFailed, TransferReason
 from tocsin_node.raft.members import Members
+from tocsin_node.raft.options import LeaderEvent, PeerStatus, Role
 from tocsin_node.replica import Replica
 
 

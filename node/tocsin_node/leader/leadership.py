@@ -16,16 +16,11 @@ from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.paused_restore import has_begun_pausing, in_safe_mode, pause_queues
-from tocsin_node.raft.engine import (
-    EngineStopped,
-    LeaderEvent,
-    NotLeader,
-    RaftError,
-    Role,
-)
+from tocsin_node.raft.errors import EngineStopped, NotLeader, RaftError
+from tocsin_node.raft.options import LeaderEvent, Role
 from tocsin_node.raft.storage.backup import starts_paused
 from tocsin_node.replica import Replica
-from tocsin_node.runtime.tasks import essential
+from tocsin_node.runtime.tasks import cancel_and_wait, essential
 
 BEGIN_RETRY_S = 0.1
 # How long a new leader that does not know the cluster time waits for measurements of its peers'
@@ -115,8 +110,7 @@ class Leadership:
         task, self._task = self._task, None
         if task is None:
             return
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
         await self._end_loops()
 
     def look(self) -> None:

@@ -41,7 +41,7 @@ from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 
 UNCONFIRMED_MS = 2_000  # how long a worker may take to acknowledge an assignment
 # For this long after a frame was read from a worker, more of its frames may be waiting unread. Its
@@ -200,8 +200,7 @@ class Leases(LeaderLoop):
 
     async def _clean_up(self) -> None:
         if self._renewals is not None:
-            self._renewals.cancel()
-            await asyncio.gather(self._renewals, return_exceptions=True)
+            await cancel_and_wait(self._renewals)
         self._live.clear()
         self._inherited.clear()
 

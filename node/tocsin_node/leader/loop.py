@@ -10,7 +10,7 @@ from typing import Any
 
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 
 # The longest that a loop sleeps while it waits for a given cluster time. Cluster time can be set
 # forward, which asyncio's timers do not notice.
@@ -50,8 +50,7 @@ class LeaderLoop(ABC):
             return
         loop, self._loop = self._loop, None
         self._on_stop()
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
+        await cancel_and_wait(loop)
         await self._tasks.cancel()
         await self._clean_up()
 
@@ -142,7 +141,4 @@ class Tasks:
             self._wake.set()
 
     async def cancel(self) -> None:
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)

@@ -35,7 +35,7 @@ from tocsin_node.monitoring.probes import Probes
 from tocsin_node.monitoring.shard_label import ShardRegistry
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.loop_monitor import StallCause
-from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.tasks import cancel_and_wait, keep_running
 
 REFRESH_S = 1.0
 QUEUES_MAX = 100  # further ones are counted together, as `other`
@@ -228,9 +228,7 @@ class Metrics:
 
     async def stop(self) -> None:
         """Ends the thread; what was counted stays readable in `registry`."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self._server is not None:
             await asyncio.to_thread(self._server.close)
 

@@ -231,12 +231,8 @@ class Handled:
         open_ms = pending_ms = self._first_ms(upstream)
         doubts = (self._doubt(upstream, run) for run in self._unfinished(upstream))
         if not (self._stop(upstream) or any(doubts) or any(self._retries(need.job))):
-            plan = planner.plan_after(
-                upstream.name,
-                upstream.template,
-                anchor_time_ms=upstream.anchor_time_ms,
-                mark_time_ms=self._cuts[need.job],
-                calendars=state.calendars_of(upstream.template),
+            plan = planner.plan_job(
+                upstream, self._cuts[need.job], state.calendars_of(upstream.template)
             )
             open_ms = plan.next_time_ms or _NEVER
         before_ms, every = windows.previous_ms(state, job, first_ms), replace(need, only_last=False)

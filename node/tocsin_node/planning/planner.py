@@ -192,13 +192,7 @@ def settle(
         raise Backlog(
             f"{job.name} has a backlog of more than {SETTLE_MAX} occurrences to process first", step
         )
-    return decisions, plan_after(
-        job.name,
-        job.template,
-        anchor_time_ms=job.anchor_time_ms,
-        mark_time_ms=now_ms,
-        calendars=calendars,
-    )
+    return decisions, plan_job(job, now_ms, calendars)
 
 
 def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | None:
@@ -224,13 +218,7 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
     )
     spec = replace(job.template, calendars=bulk.calendars_after(state, change, job))
     if settled:
-        plan = plan_after(
-            job.name,
-            spec,
-            anchor_time_ms=job.anchor_time_ms,
-            mark_time_ms=until_ms,
-            calendars=state.calendars_of(spec),
-        )
+        plan = plan_job(job, until_ms, state.calendars_of(spec), spec=spec)
     return ReplanJob(
         change.id,
         job.name,
@@ -255,13 +243,7 @@ def by_rules(
     """
     mark_ms = job.mark_time_ms
     schedules = tuple(_by_rules(state, one, rules, mark_ms) for one in job.template.schedules)
-    plan = plan_after(
-        job.name,
-        replace(job.template, schedules=schedules),
-        anchor_time_ms=job.anchor_time_ms,
-        mark_time_ms=mark_ms,
-        calendars=calendars,
-    )
+    plan = plan_job(job, mark_ms, calendars, spec=replace(job.template, schedules=schedules))
     return schedules, plan
 
 
@@ -323,13 +305,7 @@ def resume(
     decisions, plan, complete = _settle(running, now_ms, calendars, restored_ms, until_ms=now_ms)
     if not complete:
         return decisions, plan
-    return decisions, plan_after(
-        job.name,
-        job.template,
-        anchor_time_ms=job.anchor_time_ms,
-        mark_time_ms=now_ms,
-        calendars=calendars,
-    )
+    return decisions, plan_job(job, now_ms, calendars)
 
 
 def due_until_ms(job: Job, time_ms: int, calendars: Calendars) -> int:
@@ -348,6 +324,14 @@ def skip(job: Job, time_ms: int, until_ms: int, reason: str, calendars: Calendar
         for each in decisions
     )
     return tuple(skipped), plan
+
+
+def plan_job(job: Job, mark_ms: int, calendars: Calendars, *, spec: JobSpec | None = None) -> Plan:
+    """`plan_after` for a stored job, with its own definition unless `spec` replaces it."""
+    spec, anchor_ms = spec or job.template, job.anchor_time_ms
+    return plan_after(
+        job.name, spec, anchor_time_ms=anchor_ms, mark_time_ms=mark_ms, calendars=calendars
+    )
 
 
 def plan_after(

@@ -117,12 +117,6 @@ class _Work:
         last_ms = windows.timetable(job).latest_at_or_before(until_ms, job.next_time_ms)
         if last_ms is None:
             return job.due_time_ms or 0
-        plan = planner.plan_after(
-            job.name,
-            job.template,
-            anchor_time_ms=job.anchor_time_ms,
-            mark_time_ms=last_ms - 1,
-            calendars=self._state.calendars_of(job.template),
-        )
+        plan = planner.plan_job(job, last_ms - 1, self._state.calendars_of(job.template))
         # If a calendar skips the last time, this is asked again when the next one has fired.
         return (plan.due_time_ms if plan.next_time_ms == last_ms else job.due_time_ms) or 0

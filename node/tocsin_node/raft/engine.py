@@ -37,31 +37,15 @@ from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
 from tocsin_node.raft.entries import ApplyFn, apply_commands, encode_entry
 from tocsin_node.raft.errors import (
     OPERATOR_ERRORS,
-    AddressInUse,
-    AddressRefused,
-    ApplyFailed,
-    DataDirInUse,
-    DiskFull,
     EngineStopped,
     FileDamaged,
-    JournalDamaged,
     JournalFailed,
-    LogConflict,
     NodeRemoved,
     NotLeader,
-    OperationTooLarge,
-    OutcomeUnknown,
-    Overloaded,
-    ProposalExpired,
     RaftError,
     SnapshotDamaged,
     SnapshotFailed,
     StartRefused,
-    TlsRefused,
-    TransferFailed,
-    TransferReason,
-    UnsupportedCore,
-    WrongDataDir,
 )
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role, StateDigest
@@ -75,40 +59,6 @@ from tocsin_node.raft.transport import (
     Transport,
 )
 from tocsin_node.security.certs import NodeName, TlsFiles
-
-__all__ = [
-    "AddressInUse",
-    "AddressRefused",
-    "ApplyFailed",
-    "DataDirInUse",
-    "DiskFull",
-    "Engine",
-    "EngineStopped",
-    "Fitness",
-    "JournalDamaged",
-    "JournalFailed",
-    "LeaderEvent",
-    "LogConflict",
-    "NotLeader",
-    "OperationTooLarge",
-    "OutcomeUnknown",
-    "Overloaded",
-    "PeerStatus",
-    "ProposalExpired",
-    "RaftError",
-    "RaftOptions",
-    "Role",
-    "SnapshotDamaged",
-    "SnapshotFailed",
-    "SnapshotHooks",
-    "StartRefused",
-    "TlsFiles",
-    "TlsRefused",
-    "TransferFailed",
-    "TransferReason",
-    "UnsupportedCore",
-    "WrongDataDir",
-]
 
 # The engine processes its pending work after every event. Between events it sleeps until the next
 # heartbeat or election is due, but at least SLEEP_MIN_S and at most SLEEP_MAX_S. It does not poll,

@@ -87,6 +87,13 @@ def essential(
     return _start(work, name, on_fatal)
 
 
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
+    """Cancels tasks and waits until they have ended. Their exceptions are not raised."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 def _start(
     work: Coroutine[Any, Any, _T], name: str, on_error: Callable[[Exception], object]
 ) -> asyncio.Task[_T]:

@@ -31,7 +31,7 @@ from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.schemas import MARKS_KEYS
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service import status
 from tocsin_node.service._filters import RunFilter, holds_run, runs_of_job
 from tocsin_node.service._pages import CHECK_EVERY, Slices
@@ -83,9 +83,7 @@ class Sweeps:
     async def close(self) -> None:
         """Stops the tasks of all sweeps. A leader resumes a sweep when its request is repeated."""
         tasks = [task for _, task in self._tasks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     async def change(
         self, key: RequestKey, sweep: SweepRequest, *, holder: str, timeout: float

@@ -21,13 +21,13 @@ from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
 from tocsin_node.core.command import SCHEMA, ClockBase, UseSchema
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
     DiskFull,
+    RaftError,
     SnapshotFailed,
     TransferFailed,
     TransferReason,
 )
-from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn

@@ -10,7 +10,7 @@ from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
 from tocsin_node.config import ConfigError, parse_node
 from tocsin_node.core.command import RecordAction, RequestKey
-from tocsin_node.raft.engine import Role
+from tocsin_node.raft.options import Role
 from tocsin_node.replica import Replica
 from tocsin_node.security.certs import only_certificates
 from tocsin_node.security.reloading import NodeCertificates

@@ -19,7 +19,8 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from tocsin_node.admission import RequestError, Violation, printable
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.raft.engine import (
+from tocsin_node.raft.errors import (
+    ChangeRefused,
     DiskFull,
     EngineStopped,
     NotLeader,
@@ -31,7 +32,6 @@ from tocsin_node.raft.engine import (
     TransferFailed,
     TransferReason,
 )
-from tocsin_node.raft.errors import ChangeRefused
 from tocsin_node.replica import Refused
 
 DOMAIN = "tocsin.v1"

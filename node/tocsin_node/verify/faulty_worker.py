@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken, open_session
 from tocsin.v1 import worker_pb2
+from tocsin_node.runtime.tasks import cancel_and_wait
 from tocsin_node.verify.history import Report
 from tocsin_node.verify.target import Target
 
@@ -24,7 +25,6 @@ PATIENCE_S = 60.0
 PAUSE_S = 0.1
 
 Assignment = worker_pb2.Assignments.Item
-Lease = worker_pb2.Lease
 
 
 class FaultyWorker:
@@ -72,9 +72,7 @@ class FaultyWorker:
 
     async def __aexit__(self, *_: object) -> None:
         """Disconnects without releasing its runs."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self._stream is not None:
             self._stream.cancel()
         if self._pool is not None:

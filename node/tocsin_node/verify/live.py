@@ -21,6 +21,7 @@ from tocsin import ApiError, AsyncClient, Job, RetryPolicy, Run
 from tocsin._transport.channel import resolve
 from tocsin._transport.cluster_file import endpoints
 from tocsin.errors import NotFound
+from tocsin_node.runtime.tasks import cancel_and_wait
 from tocsin_node.verify.cluster import Cluster, DrillFailed
 from tocsin_node.verify.drill import (
     DONE_MS,
@@ -142,9 +143,7 @@ class LiveDrill(Drill):
             try:
                 yield
             finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+                await cancel_and_wait(*tasks)
                 self.load.abandon()
                 await self._remove()
 

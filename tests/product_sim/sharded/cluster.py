@@ -17,7 +17,7 @@ from tests.scheduler_sim.process import Loop
 from tocsin._platform import cpu, memory
 from tocsin._transport.directory import Directory
 from tocsin_node.core.sharding import HOME, ShardState
-from tocsin_node.raft.engine import Fitness
+from tocsin_node.raft._clock import Fitness
 from tocsin_node.schedule import ZoneDatabase
 from tocsin_node.schedule.zone import installed_zones
 from tocsin_node.security import node_proof

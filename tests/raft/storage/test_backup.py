@@ -9,7 +9,7 @@ import time
 import msgspec
 import pytest
 
-from tocsin_node.raft.engine import SnapshotDamaged, SnapshotFailed, WrongDataDir
+from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, WrongDataDir
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.transport import Refusal

@@ -16,7 +16,8 @@ PROPOSALS = 20
 _PROGRAM = """
 import asyncio, os, sys
 from pathlib import Path
-from tocsin_node.raft.engine import Engine, RaftOptions
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.options import RaftOptions
 
 async def main():
     engine = Engine(

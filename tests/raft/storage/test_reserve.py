@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tocsin_node.raft import engine
-from tocsin_node.raft.engine import DiskFull
+from tocsin_node.raft.errors import DiskFull
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.journal import SPARE_NAME, Journal
 from tocsin_node.raft.storage.reserve import RESERVE_NAME, DiskReserve

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tocsin_node.raft.engine import JournalFailed, OutcomeUnknown
+from tocsin_node.raft.errors import JournalFailed, OutcomeUnknown
 from tocsin_node.raft.storage import syncer as syncer_module
 from tocsin_node.raft.storage.syncer import ProcessSyncer
 

@@ -122,6 +122,6 @@ class Workload:
         home, namespace = self.sim.groups[0], self.rng.choice(NAMESPACES)
         placement = home.state.sharding.directory.get(namespace)
         source = placement.shard if placement else 0
-        tied = tuple(sorted(ties.tied(self.sim.groups[source].state, [namespace])))
+        tied = tuple(sorted(ties.Ties.scanned(self.sim.groups[source].state).tied([namespace])))
         target = self.rng.choice([shard for shard in SHARDS if shard != source])
         self._propose(home, c.BeginMove(tied, source, target, force))

@@ -29,7 +29,6 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.access import missing_grant
@@ -51,14 +50,6 @@ EVICTED = "evicted"
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
 _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
-
-
-def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
-    """Why a run cannot be granted now; None when it can."""
-    own = state.index_for(run)
-    return not_ready(state, own, run, now_ms) or limits.refused_by(
-        run, limits.applicable(state, own, run), now_ms
-    )
 
 
 def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | None:

@@ -22,7 +22,6 @@ from tocsin_node.service.history.runs import ROWS_MAX, WITH_RECORD, ArchivedRuns
 SCANNED_MAX = 20_000  # about the most runs examined for one page
 
 Key = tuple[int, int, str]
-START: Key = (0, 0, "")
 
 _OTHER_EXPORT = "not a cursor of this export from the archive; resume with the same options"
 

@@ -29,7 +29,7 @@ from tocsin_node.core.rules.by_request import keyed
 from tocsin_node.core.rules.definitions.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.access.permission import of_name
@@ -189,9 +189,7 @@ class Triggers(ServiceBase):
             raise _stopping() from None
         finally:
             self._streams.discard(stream)
-            for answer in answers:
-                answer.cancel()
-            await asyncio.gather(*answers, return_exceptions=True)
+            await cancel_and_wait(*answers)
 
     async def _take(
         self,

@@ -504,13 +504,7 @@ class JobWrites(ServiceBase):
             _paused_edits.require_same_schedules(job, spec)
             decisions, mark_ms = (), job.mark_time_ms
         planned = self._resolved(spec, job.template)
-        plan = planner.plan_after(
-            job.name,
-            planned,
-            anchor_time_ms=job.anchor_time_ms,
-            mark_time_ms=mark_ms,
-            calendars=state.calendars_of(planned),
-        )
+        plan = planner.plan_job(job, mark_ms, state.calendars_of(planned), spec=planned)
         return commands.UpdateJob(
             key, job.name, job.uid, job.version, job.mark_time_ms, planned, decisions, plan
         )

@@ -18,7 +18,7 @@ from tocsin_node.leader.loop import Wake
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
-from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.tasks import cancel_and_wait, keep_running
 
 # After answering a batch of heartbeats, the leader pauses 1 ms per this many connected workers.
 # More heartbeats then collect, and share the next round of confirming leadership.
@@ -96,8 +96,7 @@ class Heartbeats:
         """Drops the unanswered heartbeats, once the last session has ended."""
         task, self._task, self._waiting = self._task, None, []
         if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
 
     async def _run(self) -> None:
         while self._waiting:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Protocol
 
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, ElapsedClock, TimeSlice
-from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.tasks import cancel_and_wait, keep_running
 
 PULSE_S = 0.5  # interval between checks for a silent worker
 # A stream that has sent nothing for this long sends a keepalive frame. Normally the replies to a
@@ -68,9 +68,7 @@ class SessionTimers:
         self._held.pop(stream, None)
         if not self:
             tasks, self._tasks = self._tasks, []
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
 
     def rest(self, stream: Timed, length_ms: int) -> None:
         del self._written_ms[stream]

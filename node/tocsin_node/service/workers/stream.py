@@ -36,7 +36,7 @@ from tocsin_node.core.sharding import Shard, ShardState
 from tocsin_node.leader.dispatch.paces import Pace
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
@@ -151,9 +151,7 @@ class SessionStream:
                 self._cut_off.cancel()
             if self._session is not None:
                 self._leave(self._session)
-            for task in (*tasks, *self._report_tasks):
-                task.cancel()
-            await asyncio.gather(*tasks, *self._report_tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks, *self._report_tasks)
         if self._refusal is not None:
             raise self._refusal
 

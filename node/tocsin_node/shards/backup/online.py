@@ -24,7 +24,7 @@ from tocsin_node.core.movement import ExclusiveKind
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.core.sharding import HOME
 from tocsin_node.replica import Replica
-from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Scope
 from tocsin_node.shards.activity import Activity
@@ -140,8 +140,7 @@ class OnlineBackup:
         finally:
             ending = spawn(self._end(begin.holder), "ending a backup")
             if task is not None:
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
+                await cancel_and_wait(task)
             await asyncio.shield(ending)
 
     async def _begin(self, begin: BeginExclusive) -> None:
@@ -178,9 +177,7 @@ async def _all(work: list[Awaitable[_T]]) -> list[_T]:
     try:
         return await asyncio.gather(*tasks)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _chunks(

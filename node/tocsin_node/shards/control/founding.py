@@ -14,7 +14,8 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import SetShardState
 from tocsin_node.core.sharding import HOME, Shard, ShardState
 from tocsin_node.leader.loop import LeaderLoop
-from tocsin_node.raft.engine import Engine, TransferFailed
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import TransferFailed
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.shards.control.survey import SURVEY, SURVEY_TIMEOUT_S
 from tocsin_node.shards.procedures import Peers, Procedure

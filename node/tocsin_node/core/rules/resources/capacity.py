@@ -136,11 +136,6 @@ _METERS = {
 }
 
 
-def usage(state: State, namespace: str) -> dict[Resource, Share]:
-    """A namespace's usage of every replicated resource, in the order of `shares.RESOURCES`."""
-    return {each: share(state, each, namespace) for each in shares.RESOURCES if each.replicated}
-
-
 def share(state: State, resource: Resource, namespace: str) -> Share:
     meter = _METERS[resource]
     held = meter.held(state)[namespace]

@@ -74,14 +74,6 @@ class Ties:
                 yield group
 
 
-def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
-    """Returns the given namespaces and all that must move with them; see `Ties.tied`.
-
-    This scans for ties without letting other tasks run.
-    """
-    return Ties.scanned(state).tied(namespaces)
-
-
 def _ties(state: State) -> Iterator[Tie | None]:
     """Yields every tie between this shard's namespaces.
 
