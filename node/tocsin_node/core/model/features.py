@@ -6,11 +6,7 @@ import enum
 from typing import Annotated
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model.base import (
-    DAY_MS,
-    SECOND_MS,
-    Record,
-)
+from tocsin_node.core.model.base import DAY_MS, SECOND_MS, Record
 
 # -- calendars and time zones
 

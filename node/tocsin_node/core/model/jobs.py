@@ -8,10 +8,7 @@ from typing import Annotated
 import msgspec
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model.base import (
-    DAY_MS,
-    Record,
-)
+from tocsin_node.core.model.base import DAY_MS, Record
 from tocsin_node.core.model.features import (
     After,
     AlertState,

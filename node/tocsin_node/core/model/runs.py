@@ -8,9 +8,7 @@ from typing import Annotated, Any
 import msgspec
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model.base import (
-    Record,
-)
+from tocsin_node.core.model.base import Record
 from tocsin_node.core.model.features import (
     CHILD_MARK,
     Child,
@@ -20,10 +18,7 @@ from tocsin_node.core.model.features import (
     KeyState,
     Period,
 )
-from tocsin_node.core.model.jobs import (
-    Job,
-    JobSpec,
-)
+from tocsin_node.core.model.jobs import Job, JobSpec
 
 
 class RunState(enum.StrEnum):

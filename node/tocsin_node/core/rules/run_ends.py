@@ -7,12 +7,7 @@ needs a new schema. Every run passes through here: guard each step with a cheap 
 from __future__ import annotations
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import (
-    Cause,
-    KeyState,
-    Run,
-    RunState,
-)
+from tocsin_node.core.model import Cause, KeyState, Run, RunState
 from tocsin_node.core.rules.definitions import deleting
 from tocsin_node.core.rules.events import alerts, notifications, overdue
 from tocsin_node.core.rules.pauses import auto_pause
@@ -20,9 +15,7 @@ from tocsin_node.core.rules.pipelines import dependants, reruns, unrepaired
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.results import first_run_ended, rerun_ended
 from tocsin_node.core.store.run_index import RunIndex
-from tocsin_node.core.store.runs import (
-    retain,
-)
+from tocsin_node.core.store.runs import retain
 from tocsin_node.core.store.state import State
 
 _BACKFILL = Cause.BACKFILL  # reading a global is faster than reading an enum member

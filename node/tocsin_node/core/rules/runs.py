@@ -39,13 +39,7 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity, limits
 from tocsin_node.core.rules.run_ends import after_end
 from tocsin_node.core.store.history import rewrite_ranges
-from tocsin_node.core.store.runs import (
-    LEAVE,
-    enter_done,
-    enter_leased,
-    leave_leased,
-    put_run,
-)
+from tocsin_node.core.store.runs import LEAVE, enter_done, enter_leased, leave_leased, put_run
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # reading a global is faster than reading an enum member

@@ -8,22 +8,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
-from tocsin_node.core.command import (
-    NOTIFY_SCHEMA,
-    CancelRuns,
-    RequestKey,
-    RetryRuns,
-    SweepRuns,
-)
+from tocsin_node.core.command import NOTIFY_SCHEMA, CancelRuns, RequestKey, RetryRuns, SweepRuns
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import (
-    Extra,
-    KeyState,
-    Run,
-    RunState,
-    changed,
-    namespace_of,
-)
+from tocsin_node.core.model import Extra, KeyState, Run, RunState, changed, namespace_of
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, runs
 from tocsin_node.core.rules.by_request import params
@@ -32,12 +19,7 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import anchors
-from tocsin_node.core.store.runs import (
-    LEAVE,
-    enter_pending,
-    put_run,
-    release_version,
-)
+from tocsin_node.core.store.runs import LEAVE, enter_pending, put_run, release_version
 from tocsin_node.core.store.state import State
 
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # from this schema, a manual retry waits for the due time

@@ -6,9 +6,7 @@ import itertools
 
 from tocsin_node.core import schemas
 from tocsin_node.core.store.jobs import drop_job
-from tocsin_node.core.store.runs import (
-    drop_run,
-)
+from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
 # The most runs of a deleted job that one command removes. The leader proposes further commands

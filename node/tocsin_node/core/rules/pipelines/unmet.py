@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from tocsin_node.core.command import (
-    FailUnmet,
-)
-from tocsin_node.core.model import (
-    RunState,
-)
+from tocsin_node.core.command import FailUnmet
+from tocsin_node.core.model import RunState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules import runs
