@@ -15,6 +15,7 @@ from tocsin.errors import ConfigError
 from tocsin.v1 import worker_pb2
 from tocsin.worker import _group
 from tocsin.worker._group import WorkerGroup
+from tocsin_node.verify.scratch import Scratch
 
 __all__ = ["kit", "port"]
 
@@ -72,6 +73,18 @@ def test_a_client_key_and_the_password_in_a_variable_are_secrets_too(start, monk
     monkeypatch.setenv("TOCSIN_PROXY", "http://ann:sesame@127.0.0.1:1")
     assert "secrets of --proxy" in start("all")[0].stderr
     assert start("all shell --secrets-dir .")[0].exit_code == 0
+
+
+def test_a_credential_that_commands_can_read_takes_no_further_queue(start, tmp_path):
+    """Subscriptions hold webhook URLs, and other teams' pass through `notifications`."""
+    given = f"--credentials {Scratch(tmp_path / 'c', ['n1'], '', secured=True).credentials}"
+    _, workers = start(f"all notify shell --queue a {given}")
+    assert [worker.queues for worker in workers] == [("a",), ("a",)]
+    result, workers = start(f"all --queue a --notify-queue notifications {given}")
+    assert (result.exit_code, workers) == (2, [])
+    (advice,) = re.findall(r"`tocsin worker (.*?)`", " ".join(result.stderr.split()))
+    assert [each.queues for each in start(f"{advice} {given}")[1]] == [("notifications",)]
+    assert start(f"all http notify --queue a {given}")[1][1].queues == ("notifications",)
 
 
 @pytest.mark.parametrize("line", ["http --pass-env TZ", "shell --notify-queue a", "jobs:worker"])

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
 from tocsin.cli._worker_options import MEMBERS, encodable, run_worker, worker_options
+
+if TYPE_CHECKING:
+    from tocsin.worker import Worker
 
 _SECRET_OPTIONS = "secrets_dir", "destinations_dir", "secrets", "client_cert"
 _COMMANDS: dict[str, click.Command] = {}  # by kind
@@ -20,10 +23,10 @@ _COMMANDS: dict[str, click.Command] = {}  # by kind
 @click.option(
     "--notify-queue",
     multiple=True,
-    default=["notifications"],
     metavar="NAME",
     callback=encodable,
-    help="Take notifications from this queue.  [repeatable; default: notifications]",
+    help="Take notifications from this queue.  [repeatable; default: notifications, but those of "
+    "--queue beside commands on a secured cluster]",
 )
 @click.option("--for-dev", is_flag=True, hidden=True)  # `tocsin dev`, where one user owns all jobs
 @click.pass_context
@@ -41,7 +44,7 @@ def all_(context: click.Context, /, kinds: Sequence[str], for_dev: bool, **optio
     """
     from tocsin.worker._group import WorkerGroup  # noqa: PLC0415 - needs grpc
 
-    commands = {kind: _COMMANDS[kind] for kind in kinds or _COMMANDS}
+    commands = {kind: _COMMANDS[kind] for kind in _COMMANDS if kind in kinds or not kinds}
     names = {kind: {each.name for each in commands[kind].params} for kind in commands}
     flags = {str(each.name): each.opts[0] for each in context.command.params}
     for name in options.keys() - {"notify_queue" * ("notify" in names)}.union(*names.values()):
@@ -52,7 +55,10 @@ def all_(context: click.Context, /, kinds: Sequence[str], for_dev: bool, **optio
     members = context.meta[MEMBERS] = []
     for kind, command in commands.items():
         own = {name: value for name, value in options.items() if name in names[kind]}
-        queues = options["notify_queue" if kind == "notify" else "queues"]
+        queues = options["queues"]
+        if kind == "notify":
+            shell = members[0] if "shell" in commands and not for_dev else None
+            queues = _notify_queues(options["notify_queue"], shell)
         context.invoke(command, **own | {"queues": queues})
         members[-1].worker_id += f"-{kind}"
     run_worker(WorkerGroup(context.meta.pop(MEMBERS)))
@@ -69,6 +75,20 @@ def _check_secrets(kinds: list[str], options: Mapping[str, Any], flags: Mapping[
             f"commands could read the secrets of {secret[0]}: give it to `tocsin worker all "
             f"{senders}`, and run `tocsin worker {other}` as another user or in another container"
         )
+
+
+def _notify_queues(given: Sequence[str], shell: Worker | None) -> Sequence[str]:
+    """A command could use the shared credential to take notifications, and so read their URLs."""
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+
+    if shell is None or resolve(shell.endpoints, shell.credentials).credentials is None:
+        return given or ["notifications"]
+    if further := sorted(set(given) - set(shell.queues)):
+        raise click.UsageError(
+            f"commands could read the notifications of the queue {further[0]}: run `tocsin worker "
+            f"notify --queue {further[0]}` with its own credential, as another user"
+        )
+    return given or shell.queues
 
 
 def add_kinds(*commands: click.Command) -> None:

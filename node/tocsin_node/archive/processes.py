@@ -91,6 +91,7 @@ class Pool:
     def _send(self, child: _Child, *request: object) -> asyncio.Future[object]:
         """The child stays busy until it answers, even if the caller has given up."""
         loop = asyncio.get_running_loop()
+        looking: asyncio.TimerHandle
 
         def look(earlier: int | None) -> None:
             nonlocal looking
