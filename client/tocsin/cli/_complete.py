@@ -102,6 +102,11 @@ def _workers(client: Client, incomplete: str) -> Iterator[str]:
     yield from (worker.worker_id for worker in client.list_workers())
 
 
+def _handlers(client: Client, incomplete: str) -> Iterator[str]:
+    """The handlers that connected workers offer."""
+    yield from (handler for worker in client.list_workers() for handler in worker.handlers)
+
+
 def _nodes(client: Client, incomplete: str) -> Iterator[str]:
     yield from client.nodes
 
@@ -114,4 +119,5 @@ queues = _completer(_queues)
 limited_namespaces = _completer(_limited_namespaces)
 calendars = _completer(_calendars)
 workers = _completer(_workers)
+handlers = _completer(_handlers)
 nodes = _completer(_nodes)
