@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting an image nee
 
 MIB = 1024**2
 INPUT, LOG = b"i" * (256 * 1024), ("o" * 4_095 + "\n") * 256
-KEPT = 16  # runs of each job in memory
+JOBS = "a/loud", "b/loud"
 LATE_S = 5.0
 SMALL_RAFT = "raft: {segment: 4MiB, snapshot_every: 8MiB, disk_reserve: 1MiB, disk_min_free: 8MiB}"
 
@@ -75,7 +75,7 @@ async def worker(cluster, slots):
             yield
 
 
-async def overflow(cluster, volume, size, jobs, at_once):
+async def overflow(cluster, volume, size, at_once):
     """Writes the history, and checks it and the schedule."""
     names, free, began = [], [], time.monotonic()
     async with cluster.client() as client, worker(cluster, at_once + 4):
@@ -89,14 +89,17 @@ async def overflow(cluster, volume, size, jobs, at_once):
             archive = (await client.node_diagnostics("n1")).archive
             return archive.size_bytes <= archive.max_size_bytes
 
-        for job in jobs:
+        for job in JOBS:
             await client.create_job(
-                Job(name=job, handler="loud", overlap_policy=OverlapPolicy.ALLOW, keep_runs=KEPT)
+                Job(name=job, handler="loud", overlap_policy=OverlapPolicy.ALLOW, keep_runs=at_once)
             )
-        await client.apply_job(Job(name="quiet/tick", handler="tick", schedules=[Every("1s")]))
+        every_second = {"schedules": [Every("1s")], "misfire_policy": "ALL"}
+        await client.create_job(
+            Job(name="quiet/tick", handler="tick", overlap_policy="ALLOW", **every_second)
+        )
         first_tick = await execute("quiet/tick")
         while len(names) * (len(INPUT) + len(LOG)) < 3 * size:
-            names += await asyncio.gather(*(execute(jobs[n % len(jobs)]) for n in range(at_once)))
+            names += await asyncio.gather(*(execute(JOBS[n % 2]) for n in range(at_once)))
             assert await log_of(client, names[-1]) == LOG  # This also paces the uploads.
             free.append(shutil.disk_usage(volume).free)
         took_s = time.monotonic() - began
@@ -105,8 +108,6 @@ async def overflow(cluster, volume, size, jobs, at_once):
         assert first_tick in [each.name for each in ticks]  # A small namespace loses nothing.
         ticks = [each for each in ticks if each.nominal_time and each.attempts]
         times = sorted(each.nominal_time for each in ticks)
-        assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))]
-        assert len(times) > took_s - 2 * LATE_S
         late = sorted((t.attempts[0].start_time - t.nominal_time).total_seconds() for t in ticks)
         await cluster.until("the archive is within its limit", is_trimmed)
         found = await doctor(cluster)
@@ -117,24 +118,26 @@ async def overflow(cluster, volume, size, jobs, at_once):
             sep="\n",
             file=sys.stderr,
         )
-        assert late[-1] < LATE_S
         assert [found[check]["level"] for check in ("archive", "space")] == ["ok", "ok"]
         report = await client.node_diagnostics("n1", probe=True)
         assert min(free) > report.disk.min_free_bytes
         assert size / 8 < report.archive.max_size_bytes < size / 2
         assert size / 8 < report.disk.max_run_logs_bytes < size / 2
         assert "cannot write the archive" not in cluster.scratch.tail("n1", 10_000)
-        for name in names[-3 * KEPT :]:  # Most of these are only in the archive.
+        for name in names[-3 * at_once :]:  # A third of these are only in the archive.
             assert (await client.get_run(name, with_archived=True)).state is RunState.SUCCEEDED
             assert await log_of(client, name) == LOG
         with pytest.raises(NotFound):
             await client.get_run(names[0], with_archived=True)
+    assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))]
+    assert len(times) > took_s - 2 * LATE_S
+    assert late[-1] < LATE_S
     return names
 
 
 async def test_a_3_gib_volume_with_default_settings(tmp_path):
     with node_on_volume(tmp_path, 3072 * MIB, "") as (cluster, volume):
-        await overflow(cluster, volume, 3072 * MIB, ["a/loud"], 64)
+        await overflow(cluster, volume, 3072 * MIB, 64)
 
 
 async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
@@ -143,7 +146,7 @@ async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
         async with cluster.client() as client:
             await cluster.leader(client)
             await client.move_namespaces(["b"], to=await cluster.add_shard(client))
-        names = await overflow(cluster, volume, size, ["a/loud", "b/loud"], 16)
+        names = await overflow(cluster, volume, size, 16)
         floor = shutil.disk_usage(volume).total // 20
 
         async with cluster.client() as client:
@@ -167,6 +170,6 @@ async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
             assert report.archive.max_size_bytes == report.disk.max_run_logs_bytes == floor
             assert report.archive.size_bytes > 0.9 * floor
             assert await log_of(client, names[-1]) == LOG
-            await client.get_run(names[-3 * KEPT], with_archived=True)
+            await client.get_run(names[-3 * 16], with_archived=True)
             (volume / "other").unlink()
             await cluster.until("the alarm has ended", has_recovered)

@@ -392,7 +392,8 @@ class ArchiveConfig(Section):
     size_bytes: DiskSize = Field(
         default=20 * 1024**3,
         alias="size",
-        description="Maximum size on each node. The largest namespace loses its oldest runs.",
+        description="Maximum size on each node; less on a low disk. The largest namespace loses "
+        "its oldest runs.",
     )
 
 
@@ -403,7 +404,9 @@ class RunLogsConfig(Section):
         default=30 * DAY_MS, alias="retention", description="How long a log is kept."
     )
     size_bytes: DiskSize = Field(
-        default=10 * 1024**3, alias="size", description="Maximum size on each node."
+        default=10 * 1024**3,
+        alias="size",
+        description="Maximum size on each node; less on a low disk.",
     )
     count: Count = Field(
         default=250_000, description="Maximum logs on each node. Their index is kept in memory."
