@@ -300,14 +300,7 @@ class Engine:
 
     async def propose(self, command: bytes, *, timeout: float = 10.0) -> object:
         """Commits and applies one command, and returns its result. See `propose_many`."""
-        size = len(command)
-        proposal = self._submit((command,), size, reserved=False)
-        deadline = self._deadlines.enter(timeout, proposal.expire)
-        try:
-            return (await proposal.future)[0]
-        finally:
-            deadline.leave()
-            self._proposals.forget(1, size)
+        return (await self.propose_many((command,), timeout=timeout))[0]
 
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float = 10.0, reserved: bool = False

@@ -26,7 +26,7 @@ from typing import Final, Protocol
 from tocsin_node.schedule.cron import CronSpec, parse_cron
 from tocsin_node.schedule.errors import BadSchedule
 from tocsin_node.schedule.fires import END_TIME_S, FIRST_TIME_S
-from tocsin_node.schedule.wall import DAY_S, LAST_YEAR, days_in_month
+from tocsin_node.schedule.wall import DAY_S, LAST_YEAR, days_in_month, lowest_bit
 from tocsin_node.schedule.zone import Zone, load_zone
 
 DATES_MAX: Final = 1_000
@@ -221,7 +221,7 @@ class Exclusion:
             if mask is not _FULL:  # in a long search, nearly all days are full
                 free = (_FULL ^ mask) >> second
                 if free:
-                    return day * DAY_S + second + _lowest_bit(free)
+                    return day * DAY_S + second + lowest_bit(free)
             after = day + 1
             for one in self._dated:
                 after = max(after, one.full_until(day))
@@ -256,7 +256,7 @@ class Exclusion:
         while day * DAY_S + second <= until_s:
             blocked = self._mask(day) >> second
             if blocked:
-                found = day * DAY_S + second + _lowest_bit(blocked)
+                found = day * DAY_S + second + lowest_bit(blocked)
                 return found if found <= until_s else None
             day, second = self._clear_until(day), 0
         return None
@@ -543,7 +543,3 @@ def _on_day(spec: CronSpec, day: date) -> bool:
     if not spec.month_mask >> day.month & 1:
         return False
     return bool(days_in_month(spec, day.year, day.month) >> day.day & 1)
-
-
-def _lowest_bit(mask: int) -> int:
-    return (mask & -mask).bit_length() - 1

@@ -59,7 +59,7 @@ def wall_at_or_after(spec: CronSpec, wall_s: int) -> int | None:
                 return day * DAY_S + time_s
         ahead >>= 1
         if ahead:
-            return (day + _lowest_bit(ahead) + 1) * DAY_S + spec.first_second_of_day
+            return (day + lowest_bit(ahead) + 1) * DAY_S + spec.first_second_of_day
 
     months = spec.months
     index = bisect_right(months, month)
@@ -70,7 +70,7 @@ def wall_at_or_after(spec: CronSpec, wall_s: int) -> int | None:
                 return None
         days = days_in_month(spec, year, months[index])
         if days:
-            found = date(year, months[index], _lowest_bit(days)).toordinal() - _EPOCH_ORDINAL
+            found = date(year, months[index], lowest_bit(days)).toordinal() - _EPOCH_ORDINAL
             return found * DAY_S + spec.first_second_of_day
         index += 1
 
@@ -148,7 +148,7 @@ def _time_at_or_after(spec: CronSpec, second_of_day: int) -> int | None:
     return hours[hour_index] * 3600 + minutes[0] * 60 + seconds[0]
 
 
-def _lowest_bit(mask: int) -> int:
+def lowest_bit(mask: int) -> int:
     return (mask & -mask).bit_length() - 1
 
 

@@ -114,7 +114,7 @@ def one_outcome(history: History) -> Iterator[str]:
         expected = nominal_times(job)
         decided: dict[int, int] = dict.fromkeys(expected, 0)
         for kept in job.ledger:
-            first, last = _ms(kept.from_time), _ms(kept.to_time)
+            first, last = utc_ms(kept.from_time), utc_ms(kept.to_time)
             inside = expected[bisect_left(expected, first) : bisect_right(expected, last)]
             if len(inside) != kept.count:
                 yield (
@@ -147,7 +147,7 @@ def _fault_of(
         return f"{name} is {run.state}: {run.state_reason}"
     if run.covers_from_time is None or run.covers_to_time is None:
         return f"{name} covers no occurrence"
-    if not _ms(run.covers_from_time) <= time_ms <= _ms(run.covers_to_time):
+    if not utc_ms(run.covers_from_time) <= time_ms <= utc_ms(run.covers_to_time):
         return f"{name} does not cover {utc_name(time_ms)}"
     return None
 
@@ -166,7 +166,7 @@ def outcomes_as_configured(history: History) -> Iterator[str]:
         if job.expect is None:
             continue
         have = {
-            _ms(run.nominal_time)
+            utc_ms(run.nominal_time)
             for run in history.runs
             if run.job == job.name and run.nominal_time is not None and not run.upstream
         }
@@ -204,7 +204,7 @@ def done_in_time(history: History) -> Iterator[str]:
     for run in history.runs:
         if run.job not in judged or run.end_time is None or run.due_time is None:
             continue
-        due_ms, end_ms = _ms(run.due_time), _ms(run.end_time)
+        due_ms, end_ms = utc_ms(run.due_time), utc_ms(run.end_time)
         # A fault that overlaps the allowed time restarts it from the end of the fault.
         start_ms, moved = due_ms, True
         while moved:
@@ -236,7 +236,7 @@ def never_early(history: History) -> Iterator[str]:
         due_time = due.get(each.run)
         if due_time is None:
             continue
-        early = _ms(due_time) - history.latest_utc_ms(each.start_ms)
+        early = utc_ms(due_time) - history.latest_utc_ms(each.start_ms)
         if early > history.bounds.early_ms:
             yield f"{each.run} was started {early} ms before its due time"
 
@@ -374,14 +374,19 @@ def _indexes_out_of_order(operations: Sequence[Operation]) -> Iterator[str]:
             yield f"{op.job}: {op.value} was written at {index}, after {highest} was acknowledged"
 
 
-def limits_hold(history: History) -> Iterator[str]:
-    """Attempts with accepted reports never exceed a concurrency limit."""
-    accepted = {
+def accepted_attempts(history: History) -> set[tuple[str, int]]:
+    """The run and token of each attempt whose report was accepted."""
+    return {
         (run.name, attempt.fencing_token)
         for run in history.runs
         for attempt in run.attempts
         if attempt.outcome in (AttemptOutcome.SUCCEEDED, AttemptOutcome.FAILED)
     }
+
+
+def limits_hold(history: History) -> Iterator[str]:
+    """Attempts with accepted reports never exceed a concurrency limit."""
+    accepted = accepted_attempts(history)
     groups: dict[str, tuple[int, list[Execution]]] = {}
     for job in history.jobs:
         if job.exclusive:
@@ -465,7 +470,7 @@ RULES: Mapping[str, Callable[[History], Iterator[str]]] = {
 def outcome_at(job: JobFacts, time_ms: int) -> OccurrenceOutcome | None:
     """The ledger's outcome for one nominal time (UTC milliseconds)."""
     for kept in job.ledger:
-        if _ms(kept.from_time) <= time_ms <= _ms(kept.to_time):
+        if utc_ms(kept.from_time) <= time_ms <= utc_ms(kept.to_time):
             return kept.outcome
     return None
 
@@ -503,11 +508,11 @@ def lateness_ms(history: History, job: str = "") -> list[int]:
     for each in history.executions:
         first[each.run] = min(first.get(each.run, each.start_ms), each.start_ms)
     return sorted(
-        start_ms + history.utc_offset_ms - _ms(due[run])
+        start_ms + history.utc_offset_ms - utc_ms(due[run])
         for run, start_ms in first.items()
         if run in due
     )
 
 
-def _ms(moment: datetime) -> int:
+def utc_ms(moment: datetime) -> int:
     return round(moment.timestamp() * 1000)

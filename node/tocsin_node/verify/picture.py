@@ -10,10 +10,10 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from itertools import chain, groupby
 
 from tocsin.types import AttemptOutcome, OccurrenceOutcome
+from tocsin_node.verify.checker import utc_ms
 from tocsin_node.verify.drill import DrillResult, LeaderSample
 from tocsin_node.verify.history import Fault, History
 
@@ -131,7 +131,8 @@ def _without_run(history: History) -> Iterator[tuple[str, Bar]]:
         for kept in job.ledger:
             if kept.outcome is not OccurrenceOutcome.RUN:
                 start_ms, end_ms = (
-                    _ms(moment) - history.utc_offset_ms for moment in (kept.from_time, kept.to_time)
+                    utc_ms(moment) - history.utc_offset_ms
+                    for moment in (kept.from_time, kept.to_time)
                 )
                 yield kept.outcome.lower(), Bar(start_ms, end_ms, job.name, WITHOUT_RUN)
 
@@ -153,7 +154,7 @@ def _node_id(led: LeaderSample) -> str:
 
 def _lateness(scale: Scale, y: int, history: History) -> Iterator[str]:
     """A dot for each execution, with its lateness on a logarithmic axis."""
-    due_ms = {run.name: _ms(run.due_time) for run in history.runs if run.due_time is not None}
+    due_ms = {run.name: utc_ms(run.due_time) for run in history.runs if run.due_time is not None}
     succeeded = {
         (run.name, attempt.fencing_token)
         for run in history.runs
@@ -195,7 +196,3 @@ def _seconds(scale: Scale, y: int) -> Iterator[str]:
         x = scale.x(scale.first_ms + second * 1000)
         yield f"<path class='line' d='M{x},{y}v4'/>"
         yield f"<text class='time' x='{x}' y='{y + 14}'>{second} s</text>"
-
-
-def _ms(moment: datetime) -> int:
-    return round(moment.timestamp() * 1000)

@@ -11,10 +11,10 @@ from itertools import pairwise
 
 from tocsin import Job
 from tocsin.shards import Move, MoveState, ShardState
-from tocsin.types import AttemptOutcome
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.sharding import HOME
 from tocsin_node.shards.moving.survey import STEPS
+from tocsin_node.verify.checker import accepted_attempts
 from tocsin_node.verify.cluster import DrillFailed
 from tocsin_node.verify.drill import Drill, Planned, Scenario
 from tocsin_node.verify.history import Answer, Execution, History, Overlap
@@ -206,12 +206,7 @@ def unexpected_refusals(history: History) -> Iterator[str]:
 
 def current_attempts_refused(history: History) -> Iterator[str]:
     """An attempt whose report was accepted held its lease throughout, so its token was current."""
-    current = {
-        (run.name, attempt.fencing_token)
-        for run in history.runs
-        for attempt in run.attempts
-        if attempt.outcome in (AttemptOutcome.SUCCEEDED, AttemptOutcome.FAILED)
-    }
+    current = accepted_attempts(history)
     for write in history.writes:
         if not write.accepted and (write.run, write.token) in current:
             yield f"{write.resource} refused token {write.token} of {write.run}, which was current"
