@@ -51,14 +51,20 @@ LONG_FIRST = (
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=tiers.TIERS, help="run one tier; see tests/tiers.py")
     parser.addoption("--part", choices=budget.PARTS, help="run one part; see tests/budget.py")
+    parser.addoption("--fresh-nodes", action="store_true", help="start every node without forking")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    from tests.support.forking import ForkedNodes
+
+    if not config.getoption("fresh_nodes"):
+        config.pluginmanager.register(ForkedNodes())
     config.pluginmanager.register(StageReport(config))
     config.pluginmanager.register(Leftovers())
     config.addinivalue_line("markers", "slow: takes over a second, or needs more than Python")
     config.addinivalue_line("markers", "quick: runs in `make test` although its file is slow")
     config.addinivalue_line("markers", "repeats: left to `make chaos`, as CI runs a similar case")
+    config.addinivalue_line("markers", "fresh_nodes: starts its nodes without forking")
     # A shell's background jobs ignore Ctrl-C, which the processes of tests would inherit.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -20,6 +20,9 @@ SHARED += ("thread audit_", "thread tocsin-idle", "thread monitor-reaper")
 
 def alive():
     """Describes each thread that Python started, and each running child process."""
+    from tests.support.forking import parents
+
+    lasting = {str(parent.process.pid) for parent in parents.values()}
     found = {
         thread: f"thread {thread.name}"
         for thread in threading.enumerate()
@@ -28,7 +31,7 @@ def alive():
     for folder in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError, ValueError):  # It has just ended.
             state, parent, *_ = (folder / "stat").read_bytes().rpartition(b")")[2].split()
-            if int(parent) == os.getpid() and state != b"Z":
+            if int(parent) == os.getpid() and state != b"Z" and folder.name not in lasting:
                 words = (folder / "cmdline").read_text(errors="replace").replace("\0", " ").split()
                 found[folder.name] = f"process {folder.name}: {' '.join(words)[:300]}"
     return {key: text for key, text in found.items() if not any(each in text for each in SHARED)}

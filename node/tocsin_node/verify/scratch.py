@@ -9,7 +9,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -43,6 +43,8 @@ class Scratch:
     With `settings` None it starts no nodes, and `node_ids` are those of an existing cluster. With
     `secured` it uses TLS and tokens, and `credentials` is a root admin's file.
     """
+
+    launch: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen  # tests replace it
 
     def __init__(
         self, folder: Path, node_ids: Iterable[str], settings: str | None, *, secured: bool = False
@@ -120,7 +122,7 @@ class Scratch:
     def start(self, name: str, arguments: list[str]) -> int:
         """Starts a Python process and returns its process id."""
         with self._log(name).open("ab") as log:
-            process = subprocess.Popen(
+            process = self.launch(
                 [*self.through.get(name, ()), sys.executable, *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
