@@ -43,6 +43,7 @@ VARIABLES = {
     "TOCSIN_ENDPOINTS": "The default for `--endpoints`.",
     "TOCSIN_WEB_URLS": "URLs for run logs, separated by commas, in place of the nodes' own.",
     "TOCSIN_HEALTH_PORT": "The default for a worker's `--health-port`.",
+    "TOCSIN_DRAIN_TIMEOUT": "The default for a worker's `--drain-timeout`.",
     "TOCSIN_LOG_FORMAT": "The default for a worker's `--log-format`.",
     "TOCSIN_ECHO_OUTPUT": "`true` or `1` turns on a worker's `--echo-output`.",
     "TOCSIN_DEBUG": "Any non-empty value makes a failed command also print its Python traceback.",

@@ -41,6 +41,31 @@ def test_a_drain_leaves_the_attempts_and_the_backoff_for_real_failures(m):
 
 
 @pytest.mark.parametrize(
+    ("marks", "cancelled", "kinds"),
+    [
+        ([True], False, ["draining", "draining"]),
+        ([], False, [""]),
+        ([True, False], False, [""]),
+        ([True], True, [""]),
+    ],
+)
+def test_the_expiry_of_a_marked_lease_counts_as_a_drain(m, marks, cancelled, kinds):
+    m.done(c.UseSchema(9))
+    m.create(every_s=0, uncounted_drains=1, retry=RetryPolicy(1, 1_000, 2_000, 60_000))
+    name = m.trigger().name
+    for _ in kinds:
+        token = m.grant(name)
+        for mark in marks:
+            m.done(c.LeaseUsed(name, token, 0, mark))
+        if cancelled:
+            m.done(c.CancelRuns(m.request(), (name,), "no"))
+        restore(m)
+        run = m.done(c.Expire(name, token))
+    assert [each.error_kind for each in run.attempts] == kinds
+    assert run.state is (RunState.CANCELLED if cancelled else RunState.FAILED)
+
+
+@pytest.mark.parametrize(
     ("schema", "changes", "attempts"),
     [
         (7, {}, 3),

@@ -208,7 +208,15 @@ def report_late(s):
     for held in s.some(s.grants, 3):
         stuck = c.Expire(*held, "it does not stop", b"details")
         outcome = s.pick(m.AttemptOutcome.SUCCEEDED, m.AttemptOutcome.CANCELLED)
-        s.apply(s.pick(c.Complete(*held, outcome), c.Release(*held, "why"), stuck))
+        if s.state.index % 2:
+            s.apply(for_schema(c.LeaseUsed(*held, 0, draining=True), s.state.schema))
+        before = None if s.in_flight else s.state.runs.get(held[0])
+        s.apply(end := s.pick(c.Complete(*held, outcome), c.Release(*held, "why"), stuck))
+        after = s.state.runs.get(held[0])
+        was_held = before and before.lease and before.lease.token == held[1]
+        if end is stuck and was_held and after and after.attempts != before.attempts:
+            is_drain = before.lease.draining and not before.cancel_requested
+            assert (after.attempts[-1].error_kind == "draining") == is_drain
 
 
 def save_progress(s):
@@ -216,6 +224,8 @@ def save_progress(s):
     for held in sorted(s.some(s.state.leases.items(), 4), key=lambda each: each[1]):
         fence = c.AdvanceFence(*held, resource, s.pick(1, 30, 60) * MINUTE_MS)
         s.apply(fence, c.SaveCheckpoint(*held, bytes(s.pick(4, 4, 100))))
+        if s.state.index % 3 == 0:
+            s.apply(for_schema(c.LeaseUsed(*held, 5_000, draining=True), s.state.schema))
 
 
 def share_fence(s):

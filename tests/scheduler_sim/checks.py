@@ -3,6 +3,7 @@
 from collections import Counter
 from operator import attrgetter
 
+from tocsin.errors import Cancelled, TimedOut
 from tocsin_node.core.model import (
     SCHEDULED_CAUSES,
     AttemptOutcome,
@@ -114,6 +115,48 @@ class LeaseCoversAttempt(Check):
         if not start.ended and not start.worker.dead:
             control = start.context.control
             assert control._cause or control.overdue(), f"{run.name} is {outcome} but not stopped"
+
+
+class DrainsAreRecognized(Check):
+    """An attempt ends as `draining` only during a drain, and always if it is lost during one."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._starts = {}
+        self._causes = {}  # the first of each lease
+        self._sent = {}  # by worker: its stream's heartbeats, and their count after its Drain
+        self._known = set()  # leases that were renewed after their worker had sent Drain
+
+    def started(self, start):
+        key = start.run, start.token
+        self._starts[key] = start
+        start.context.on_stop(lambda cause: self._causes.setdefault(key, cause))
+
+    def tick(self):
+        for worker in self.sim.workers:
+            if not worker.session or not (home := worker.session.home).draining.is_sent:
+                continue
+            beats, count = self._sent.get(worker, (None, 0))
+            if beats is not home._heartbeats:
+                self._sent[worker] = home._heartbeats, home._heartbeats._seq
+            elif beats._seq > count and count + 1 not in home.table._sent:
+                self._known.update(home._running.keys() & home.table.keys())
+
+    def run_changed(self, run):
+        key = run.name, run.attempts and run.attempts[-1].token
+        if (start := self._starts.pop(key, None)) is None:
+            return
+        attempt, home = run.attempts[-1], start.worker.session.home
+        is_overrun = isinstance(self._causes.get(key), Cancelled | TimedOut)
+        if attempt.error_kind == "draining":
+            assert home.draining.reason, f"{run.name} was drained by a worker that did not drain"
+            # The worker may be unable to report why it stopped a handler whose lease then expires.
+            is_expired = attempt.outcome is AttemptOutcome.LEASE_EXPIRED
+            is_wrong = run.cancel_requested if is_expired else is_overrun
+            assert not is_wrong, f"a timeout or cancellation of {run.name} counts as a drain"
+        elif attempt.outcome is AttemptOutcome.LEASE_EXPIRED or attempt.error_kind == "lease-lost":
+            is_excused = is_overrun or run.cancel_requested
+            assert is_excused or key not in self._known, f"{run.name} was lost during a drain"
 
 
 class TokensRise(Check):
@@ -391,6 +434,7 @@ CHECKS = (
     ExecutedAsRecorded,
     StartsWithinAttempts,
     LeaseCoversAttempt,
+    DrainsAreRecognized,
     TokensRise,
     LaterRunsWait,
     HeldRunsWait,

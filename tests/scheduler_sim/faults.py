@@ -123,8 +123,12 @@ def kill_worker(sim, worker):
 
 @on_workers
 def stop_worker(sim, worker):
-    """As on a first or second SIGTERM."""
-    worker.handler_loop.call_soon(sim.rng.choice((worker.worker.drain, worker.worker.abort)))
+    """As on a first or second SIGTERM. There may be a drain timeout, and SIGKILL may follow."""
+    worker.worker._drain_timeout = sim.rng.choice((None, sim.duration()))
+    drain, abort = worker.worker.drain, worker.worker.abort
+    worker.handler_loop.call_soon(sim.rng.choice((drain, drain, abort)))
+    if sim.rng.random() < 0.6:
+        sim.later(sim.duration(), lambda: worker.kill(silent=sim.rng.random() < 0.5))
 
 
 def lose_responses(sim):

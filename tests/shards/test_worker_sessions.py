@@ -236,6 +236,19 @@ async def test_a_drain_from_one_shard_drains_the_whole_worker(shards):
     await shards.served.finished()
 
 
+async def test_the_drain_timeout_stops_the_attempts_of_every_shard(shards):
+    home, other = await shards.start(drain_timeout="100ms")
+    await shards.run(home, "a/job/1", 5)
+    await shards.run(other, "b/job/1", 5)
+    shards.worker.drain()
+    for stream, run in (home, "a/job/1"), (other, "b/job/1"):
+        assert (await stream.frame("drain")).HasField("deadline")
+        report = await stream.report(run, 5)
+        assert report.error.kind == "draining"
+        stream.acknowledge(report.lease)
+    await shards.served.finished()
+
+
 async def test_max_runs_counts_the_runs_of_all_shards(shards):
     home, other = await shards.start(max_runs=2)
     await shards.run(home, "a/job/1", 5)

@@ -34,7 +34,7 @@ class Drain:
 
     def next_frame(self, now: float) -> worker_pb2.Drain:
         self.is_sent = True
-        frame = worker_pb2.Drain(reason=self.reason)
+        frame = worker_pb2.Drain(reason=self.reason or "")
         if self._stop_time is not None:
             frame.deadline.FromMilliseconds(max(0, int((self._stop_time - now) * 1_000)))
         return frame
