@@ -4,6 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+import yaml
 from click.testing import CliRunner
 from cryptography import x509
 
@@ -155,3 +156,43 @@ def test_a_node_on_this_machine_needs_no_copy():
     output = tocsin("certs issue n2 localhost:9010 --folder prod")
     assert "scp" not in output
     assert "tocsin node -c prod/n2/cluster.yaml --node n2 --join" in output
+
+
+@pytest.mark.parametrize(("option", "count"), [("", 3), ("--nodes 5", 5)])
+def test_the_kubernetes_objects_keep_the_keys_apart(option, count):
+    printed = (
+        CliRunner().invoke(cli, f"cluster init prod --kubernetes cron {option}".split()).stdout
+    )
+    _, *secrets, permit = yaml.safe_load_all(printed)
+    texts = {each["metadata"]["name"]: "".join(each["stringData"].values()) for each in secrets}
+
+    def holders(secret):
+        return [name for name, text in texts.items() if secret in text]
+
+    cluster = config.load("prod/tocsin-a-0/cluster.yaml", env={})
+    assert len(cluster.node_ids) == count
+    assert cluster.node("tocsin-b-0").api_address == "tocsin-b-0.nodes.cron.svc:7102"
+    for node in cluster.node_ids:
+        assert holders(Path(f"prod/{node}/certs/{node}.key").read_text()) == [node]
+    assert holders(Path("prod/ca.key").read_text()) == []
+    for name, secret in {"admin": "setup", "workers": "worker", "backup": "backup"}.items():
+        assert holders(credentials.read(f"prod/{name}.cred").token) == [f"tocsin-{secret}"]
+    assert permit["data"] == {"found_before": cluster.raft.found_before}
+    assert not [name for name, content in files().items() if b"tocsin-founding" in content]
+    assert "will not be overwritten" in tocsin("cluster init prod --kubernetes cron", 2)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "",
+        "--nodes 3 n1=a.example",
+        "--kubernetes cron n1=a.example",
+        "--kubernetes cron --from cluster.yaml",
+        "--kubernetes cron --nodes 4",
+        *(f"--kubernetes={name}" for name in ("", "a.b", "Cron", "cron-", "c" * 64)),
+    ],
+)
+def test_wrong_kubernetes_options_write_nothing(arguments):
+    tocsin(f"cluster init prod {arguments}", 2)
+    assert files() == {}

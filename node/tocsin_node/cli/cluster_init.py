@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from shlex import join, quote
 
@@ -11,13 +12,13 @@ from tocsin._transport.addresses import is_loopback
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin_node.cli.certs import days_option
-from tocsin_node.security import provision
+from tocsin_node.security import kubernetes, provision
 from tocsin_node.shards.process.folders import shard_folders
 
 
 @click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@click.argument("members", metavar="ID=HOST[:PORT]...", nargs=-1, required=True)
+@click.argument("members", metavar="ID=HOST[:PORT]...", nargs=-1)
 @click.option(
     "--from",
     "source",
@@ -25,8 +26,23 @@ from tocsin_node.shards.process.folders import shard_folders
     metavar="FILE",
     help="Keep the id and settings of this cluster file, to move or secure an existing cluster.",
 )
+@click.option(
+    "--kubernetes",
+    "namespace",
+    metavar="NAMESPACE",
+    help="Use the Helm chart's pods as the nodes, and print its Secrets for kubectl create.",
+)
+@click.option("--nodes", type=click.Choice(["3", "5"]), help="For --kubernetes.  [default: 3]")
 @days_option
-def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: int) -> None:
+def init(
+    *,
+    folder: Path,
+    members: tuple[str, ...],
+    source: Path | None,
+    namespace: str | None,
+    nodes: str | None,
+    days: int,
+) -> None:
     """Write a certificate authority, an admin credential and one folder per node into FOLDER.
 
     The cluster is named after FOLDER. HOST is a name or an IP address at which nodes and clients
@@ -37,11 +53,22 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     Examples:
       tocsin cluster init prod n1=a.example n2=b.example n3=c.example
       tocsin cluster init prod --from cluster.yaml n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3:9000
+      tocsin cluster init prod --kubernetes tocsin | kubectl create -f -
     """
+    if namespace is not None:
+        if members or source or not re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", namespace):
+            raise click.UsageError("--kubernetes takes a namespace's name, and no hosts or --from")
+        members = kubernetes.members(namespace, int(nodes or 3))
+    elif nodes or not members:
+        raise click.UsageError("give ID=HOST for each node, or --kubernetes and optionally --nodes")
     try:
         config = provision.init(folder, members, source=source, days=days)
     except provision.ERRORS as error:
         raise BadInput(str(error)) from error
+    if namespace is not None:
+        click.echo(kubernetes.first_objects(folder, config, namespace), nl=False)
+        click.echo(f"Wrote cluster {config.cluster_id} to {folder}. Keep it private.", err=True)
+        return
     hosts = {node.id: node.raft_address.rpartition(":")[0] for node in config.nodes}
     shared = len(set(hosts.values())) < len(hosts)
     homes = {node_id: f"tocsin-{node_id}" if shared else "tocsin" for node_id in hosts}
