@@ -33,6 +33,7 @@ replace() { echo "$pod $(cut -d ' ' -f 3 tocsin-? | xargs)" >> replaced; echo "n
 case "$all" in
   *" exec "*) [ "$home" != crashed ] && [ -z "$NO_EXEC" ] || exit 1
     printf '0 %s\n1 %s\n' "$home" "$other" | sed '/up/!s/ .*/ down/' ;;
+  *statefulsets*) echo "${SETS-tocsin}" ;;
   *eneration*) echo 2 ;;
   *updateRevision*) echo new ;;
   *replicas*) echo 3 ;;
@@ -157,6 +158,10 @@ def test_a_rollout_repairs_another_shard_without_a_leader(tmp_path):
 
 def test_a_rollout_replaces_nothing_if_it_cannot_ask_the_pods(tmp_path):
     assert roll(tmp_path, [OLD] * 3, NO_EXEC="1") == (1, {})
+
+
+def test_a_rollout_fails_in_a_namespace_without_nodes(tmp_path):
+    assert roll(tmp_path, [OLD] * 3, SETS="") == (1, {})
 
 
 def test_the_rollout_probes_each_active_shard_on_its_own_port(tmp_path):

@@ -1,7 +1,8 @@
 #!/bin/sh
-# Replaces the node pods that differ from the StatefulSet, one at a time, and then waits until every
+# Replaces the node pods that differ from their StatefulSet, one at a time, and then waits until every
 # shard is ready on every pod. Safe to repeat. A pod's readiness and the disruption budget cover
 # only the home shard, so the script probes each shard with kubectl exec.
+# It serves these manifests, with one StatefulSet, and the Helm chart, with one for each node.
 set -eu
 namespace=${NAMESPACE:-tocsin}
 tries=${TRIES:-180} # for each wait, 5 s apart
@@ -43,11 +44,14 @@ await() {
 }
 
 is_observed() {
-  generation=$(get statefulset/tocsin '{.metadata.generation}') &&
-    [ "$(get statefulset/tocsin '{.status.observedGeneration}')" = "$generation" ]
+  generation=$(get "statefulset/$1" '{.metadata.generation}') &&
+    [ "$(get "statefulset/$1" '{.status.observedGeneration}')" = "$generation" ]
 }
 
-is_current() { [ "$(get "pod/$1" '{.metadata.labels.controller-revision-hash}')" = "$revision" ]; }
+is_current() {
+  revision=$(echo "$revisions" | awk -v set="${1%-*}" '$1 == set { print $2 }')
+  [ "$(get "pod/$1" '{.metadata.labels.controller-revision-hash}')" = "$revision" ]
+}
 
 shards_of() {
   started=$(get "pod/$1" '{.status.containerStatuses[0].state.running.startedAt}') || return
@@ -94,11 +98,21 @@ stop_one() {
 
 is_healthy() { survey && ! echo "$states" | grep -qv ' up$'; }
 
-await "for the StatefulSet controller" is_observed
-revision=$(get statefulset/tocsin '{.status.updateRevision}')
-replicas=$(get statefulset/tocsin '{.spec.replicas}')
+sets=$(get statefulsets '{.items[?(@.spec.selector.matchLabels.app\.kubernetes\.io/name=="tocsin")].metadata.name}')
+if [ -z "$sets" ]; then
+  echo "error: namespace $namespace has no Tocsin nodes; set NAMESPACE" >&2
+  exit 1
+fi
+pods='' revisions='' replicas=0
+for set in $sets; do
+  await "for the StatefulSet controller" is_observed "$set"
+  revision=$(get "statefulset/$set" '{.status.updateRevision}')
+  revisions=$(printf '%s\n' "$revisions" "$set $revision")
+  count=$(get "statefulset/$set" '{.spec.replicas}')
+  pods="$(seq $((count - 1)) -1 0 | sed "s/^/$set-/") $pods"
+  replicas=$((replicas + count))
+done
 
-pods=$(seq $((replicas - 1)) -1 0 | sed 's/^/tocsin-/')
 outdated=$(for pod in $pods; do is_current "$pod" || echo "$pod"; done)
 while [ -n "$outdated" ]; do
   await "until a pod can be stopped safely" stop_one

@@ -15,7 +15,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A worker waits for its commands after SIGTERM. Allow for your longest job.
+      # A worker waits for its commands after SIGTERM. Keep this 30 s above TOCSIN_DRAIN_TIMEOUT.
       terminationGracePeriodSeconds: 3600
       securityContext:
         runAsNonRoot: true
@@ -31,6 +31,26 @@ spec:
               value: "tocsin-0.nodes.tocsin.svc.cluster.local:7102,\
                 tocsin-1.nodes.tocsin.svc.cluster.local:7102,\
                 tocsin-2.nodes.tocsin.svc.cluster.local:7102"
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            # The brackets suit IPv4 and IPv6.
+            - {name: TOCSIN_HEALTH_PORT, value: "[$(POD_IP)]:8080"}
+            # Allow for your longest job.
+            - {name: TOCSIN_DRAIN_TIMEOUT, value: 3570s}
+          ports:
+            - {name: health, containerPort: 8080}
+          startupProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /livez, port: health}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 3
           resources:
             requests: {cpu: 100m, memory: 256Mi}
           securityContext:

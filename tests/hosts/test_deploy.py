@@ -35,9 +35,9 @@ def mount(source, host, target):
     shutil.copytree(source, relocated(host, target))
 
 
-def follow(client, tool):
+def follow(client, tool, page="containers.md", part=None):
     """Runs the documented steps, and yields those of `tool` for the caller to stand in for."""
-    for line in block("operations/containers.md", tool).splitlines():
+    for line in block(f"operations/{page}", part or tool).splitlines():
         if line.startswith(tool):
             yield line
         elif export := re.match(r"export (\w+)", line):
@@ -189,7 +189,8 @@ def start_pod(host, workload, secrets):
                 f"install -m {mode:o} {files} ..data; ln -sf ..data/* ."
             )
     for variable in container.get("env", ()):
-        host.env[variable["name"]] = relocated(host, variable.get("value", host.name.split(".")[0]))
+        value = variable.get("value", host.name.split(".")[0]).replace("$(POD_IP)", host.address)
+        host.env[variable["name"]] = relocated(host, value)
     return host.start(
         relocated(host, shlex.join(container.get("command", ENTRYPOINT) + container["args"]))
     )
@@ -198,7 +199,6 @@ def start_pod(host, workload, secrets):
 def test_the_kubernetes_commands(network, client):
     *_, stateful = yaml.safe_load_all((DEPLOY / "kubernetes/nodes.yaml").read_text())
     spec = stateful["spec"]
-    (container,) = spec["template"]["spec"]["containers"]
     pods = [
         network.add(
             f"{stateful['metadata']['name']}-{n}.{spec['serviceName']}.tocsin.svc.cluster.local"
@@ -206,14 +206,15 @@ def test_the_kubernetes_commands(network, client):
         for n in range(spec["replicas"])
     ]
 
-    def until_probe(pod, kind, status):
+    def until_probe(pod, kind, status, workload=stateful):
+        (container,) = workload["spec"]["template"]["spec"]["containers"]
         get = container[f"{kind}Probe"]["httpGet"]
         (port,) = [p["containerPort"] for p in container["ports"] if p["name"] == get["port"]]
-        url = f"{get['scheme']}://{pod.address}:{port}{get['path']}"
+        url = f"{get.get('scheme', 'http')}://{pod.address}:{port}{get['path']}"
         until_succeeds(pod, f"curl -ks -w '%{{http_code}}' {url} | grep -x {status}")
 
     secrets, nodes = {}, []
-    for line in follow(client, "kubectl"):
+    for line in follow(client, "kubectl", "kubernetes.md", "apply -k kubernetes"):
         if secret := re.search(r"generic (\S+) --from-file (\S+)", line):
             path = client.home / secret[2]
             secrets[secret[1]] = path / "*" if path.is_dir() else path
@@ -230,7 +231,9 @@ def test_the_kubernetes_commands(network, client):
         elif "port-forward" in line:
             forward_ports(client, pods, {7102: f"{pods[0].name}:7102"})
     deployment = yaml.safe_load((DEPLOY / "kubernetes/worker.yaml").read_text())
-    worker = start_pod(network.add("worker"), deployment, secrets)
+    worker = start_pod(host := network.add("worker"), deployment, secrets)
+    for kind in ("startup", "liveness", "readiness"):
+        until_probe(host, kind, 200, deployment)
     run_a_job(client)
     stop([worker, nodes[2]])
 

@@ -40,7 +40,10 @@ def path_of(pod):
 
 
 class ControlPlane:
-    def __init__(self, folder):
+    CONTROLLERS = "job,cronjob,garbagecollector,ttl-after-finished,serviceaccount"
+
+    def __init__(self, folder, bind_address="127.0.0.1"):
+        self.bind_address = bind_address
         self.folder = folder
         self.port, *self._etcd_ports = free_ports(3)
         self.certificate = folder / "apiserver.crt"
@@ -66,7 +69,7 @@ class ControlPlane:
         self._run(
             "kube-apiserver",
             etcd_servers=clients,
-            bind_address="127.0.0.1",
+            bind_address=self.bind_address,
             advertise_address="127.0.0.1",
             endpoint_reconciler_type="none",
             secure_port=self.port,
@@ -83,12 +86,16 @@ class ControlPlane:
         self._run(
             "kube-controller-manager",
             kubeconfig=self.kubeconfig("admin", self.admin_token),
-            controllers="job,cronjob,garbagecollector,ttl-after-finished,serviceaccount",
+            controllers=self.CONTROLLERS,
+            root_ca_file=self.certificate,
             secure_port=0,
             leader_elect="false",
             kube_api_qps=200,
             kube_api_burst=400,
         )
+        self._populate()
+
+    def _populate(self):
         self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "tocsin"}})
         deploy = ROOT / "deploy/kubernetes-worker"
         for name in yaml.safe_load((deploy / "kustomization.yaml").read_text())["resources"]:
