@@ -50,8 +50,14 @@ def node_on_volume(folder, size, settings):
         image.unlink()
 
 
-async def log_of(client, name):
-    return b"".join([bytes(chunk) async for chunk in client.read_log(name, follow=True)]).decode()
+async def until_logged(cluster, client, name):
+    """A reader waits only a few seconds for an upload."""
+
+    async def is_whole():
+        chunks = [bytes(chunk) async for chunk in client.read_log(name, follow=True)]
+        return b"".join(chunks).decode() == LOG
+
+    await cluster.until(f"{name} has its whole log", is_whole)
 
 
 async def doctor(cluster):
@@ -100,7 +106,7 @@ async def overflow(cluster, volume, size, at_once):
         first_tick = await execute("quiet/tick")
         while len(names) * (len(INPUT) + len(LOG)) < 3 * size:
             names += await asyncio.gather(*(execute(JOBS[n % 2]) for n in range(at_once)))
-            assert await log_of(client, names[-1]) == LOG  # This also paces the uploads.
+            await until_logged(cluster, client, names[-1])  # This also paces the uploads.
             free.append(shutil.disk_usage(volume).free)
         took_s = time.monotonic() - began
 
@@ -126,7 +132,7 @@ async def overflow(cluster, volume, size, at_once):
         assert "cannot write the archive" not in cluster.scratch.tail("n1", 10_000)
         for name in names[-3 * at_once :]:  # A third of these are only in the archive.
             assert (await client.get_run(name, with_archived=True)).state is RunState.SUCCEEDED
-            assert await log_of(client, name) == LOG
+            await until_logged(cluster, client, name)
         with pytest.raises(NotFound):
             await client.get_run(names[0], with_archived=True)
     assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))]
@@ -169,7 +175,7 @@ async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
             report = await client.node_diagnostics("n1", probe=True)
             assert report.archive.max_size_bytes == report.disk.max_run_logs_bytes == floor
             assert report.archive.size_bytes > 0.9 * floor
-            assert await log_of(client, names[-1]) == LOG
+            await until_logged(cluster, client, names[-1])
             await client.get_run(names[-3 * 16], with_archived=True)
             (volume / "other").unlink()
             await cluster.until("the alarm has ended", has_recovered)
