@@ -84,10 +84,13 @@ async def worker(cluster, slots):
 async def overflow(cluster, volume, size, at_once):
     """Writes the history, and checks it and the schedule."""
     names, free, began = [], [], time.monotonic()
+    triggering = asyncio.Semaphore(8)
     async with cluster.client() as client, worker(cluster, at_once + 4):
 
         async def execute(job):
-            ended = await client.wait_run((await client.trigger(job, payload=INPUT)).name)
+            async with triggering:
+                started = await client.trigger(job, payload=INPUT)
+            ended = await client.wait_run(started.name)
             assert ended.state is RunState.SUCCEEDED
             return ended.name
 
